@@ -184,7 +184,7 @@ def cluster_closed(cluster: object) -> None:
 def is_ignored(name: str) -> bool:
     """Return whether this process does not log a warning. A check that is expensive can then be skipped.
 
-    Any open cluster can silence a warning, so a result must depend on `ignored_by` instead.
+    Any open cluster can silence a warning, so no result may depend on this.
     """
     return any(name in names for names in [*_ignored.values(), *_ignored_by_commands.values()])
 

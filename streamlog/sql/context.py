@@ -16,9 +16,9 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, TOPIC, Catalogue, CatalogueEntry
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
 from streamlog.sql.persistent.planner import Planner
+from streamlog.sql.persistent.upgrade.steps import upgraded, with_target_class
 from streamlog.sql.persistent.workers.catch_up import CatchUp
 from streamlog.sql.persistent.workers.chains import Chains
-from streamlog.sql.persistent.workers.migration import migrate
 from streamlog.sql.persistent.workers.query_group import QueryGroup
 from streamlog.sql.persistent.workers.supervisor import Workers
 from streamlog.sql.persistent.workers.worker import QueryWorker
@@ -54,9 +54,8 @@ class Context:
         """The lock that a statement holds while it reads and then modifies the catalogue."""
 
     def _new_worker(self, entry: CatalogueEntry, revision: int) -> QueryWorker:
-        """Migrate a persistent query if necessary, and build the worker that runs it."""
-        migrate(self.cluster, self.catalogue, self.planner, entry)
-        return QueryWorker(self, entry, revision)
+        """Upgrade a persistent query if necessary, and build the worker that runs it."""
+        return QueryWorker(self, with_target_class(self, upgraded(self, entry)), revision)
 
     def queries_behind(self, names: Sequence[str] | None) -> list[CatalogueEntry]:
         """Return the unpaused queries that feed the given streams and tables, upstream queries first.

@@ -22,7 +22,6 @@ from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
-from streamlog.sql.functions.aggregates import AGGREGATES, REPLACEABLE
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
 from streamlog.sql.functions.zone_marks import marking_zones, with_zones, without_marks, without_zone
@@ -171,8 +170,6 @@ class Sql:
         register(
             name or given.__name__, marking_errors(given), type, given.__doc__ or "", is_user_defined=True
         )
-        if (registered := (name or given.__name__).upper()) in REPLACEABLE:
-            AGGREGATES.pop(registered, None)
         return given
 
     # -- persistent queries ------------------------------------------------------------------------------

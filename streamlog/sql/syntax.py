@@ -1,7 +1,4 @@
-"""Syntax tree nodes for statements and expressions. Nodes are immutable and record their position.
-
-A node whose meaning differs between releases has the field `semantics`. See `tree_transforms.with_semantics`.
-"""
+"""Syntax tree nodes for statements and expressions. Nodes are immutable and record their position."""
 
 from __future__ import annotations
 
@@ -10,7 +7,6 @@ from typing import TYPE_CHECKING, Final, Union
 
 import msgspec
 
-from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.calendars import Calendar
 
@@ -40,7 +36,6 @@ class Parameter(Node, frozen=True):
     """A `?` placeholder, whose value is passed separately from the SQL text."""
 
     number: int
-    semantics: Semantics = SEMANTICS
 
 
 LINE_SUFFIX: Final = " (of the line)"
@@ -68,7 +63,6 @@ class Star(Node, frozen=True):
 class Call(Node, frozen=True):
     name: str
     arguments: tuple[Expression, ...]
-    semantics: Semantics = SEMANTICS
     order_by: tuple[Order, ...] = ()
 
 
@@ -81,7 +75,6 @@ class Binary(Node, frozen=True):
     operator: str
     left: Expression
     right: Expression
-    semantics: Semantics = SEMANTICS
 
 
 class Between(Node, frozen=True):
@@ -89,14 +82,12 @@ class Between(Node, frozen=True):
     low: Expression
     high: Expression
     is_not: bool
-    semantics: Semantics = SEMANTICS
 
 
 class In(Node, frozen=True):
     operand: Expression
     values: tuple[Expression, ...]
     is_not: bool
-    semantics: Semantics = SEMANTICS
 
 
 class Like(Node, frozen=True):
@@ -118,14 +109,12 @@ class IsDistinct(Node, frozen=True):
     left: Expression
     right: Expression
     is_not: bool
-    semantics: Semantics = SEMANTICS
 
 
 class Case(Node, frozen=True):
     subject: Expression | None
     branches: tuple[tuple[Expression, Expression], ...]
     otherwise: Expression | None
-    semantics: Semantics = SEMANTICS
 
 
 class Cast(Node, frozen=True):
@@ -191,7 +180,6 @@ class Over(Node, frozen=True):
     """For RANGE with an offset, the frame as offsets from the row's ORDER BY value. An INTERVAL is in ms."""
     has_number: bool = False
     """Whether an offset of `span` is written as a number other than 0, instead of an INTERVAL."""
-    semantics: Semantics = SEMANTICS
     window: str | None = None
     """The name in `OVER name`, until the parser replaces it with its definition."""
 
@@ -317,7 +305,6 @@ class Query(Node, frozen=True):
     """The default grace period of a continuous query."""
     retention_ms: int | None = None
     """The lifetime of the state of a continuous query that no window or time range limits."""
-    semantics: Semantics = SEMANTICS
     qualify: Expression | None = None
     distinct_on: tuple[Expression, ...] = ()
 

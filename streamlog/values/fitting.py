@@ -107,7 +107,6 @@ class RowFitter:
         is_key: bool = False,
         has_cells: bool = False,
         is_sql: bool = False,
-        keeps_uuids: bool = False,
     ) -> None:
         """Prepare the conversion.
 
@@ -117,14 +116,12 @@ class RowFitter:
             is_key: Whether they are keys, which must be spelled exactly as the class spells them.
             has_cells: Whether the fields are the cells of a CSV file, in which an empty one means no value.
             is_sql: Whether naive times are in UTC, and decimals are written as strings.
-            keeps_uuids: Whether a UUID in another spelling is doubtful, instead of being converted to the standard
-                form that SQL compares. A writer whose earlier rows have that spelling must not mix the two.
         """
         self._has_cells = has_cells
         self._subject = f"topic {topic!r} cannot hold this {'key' if is_key else 'value'}"
         known = [encoding for encoding in encodings if encoding]
         self._declarations = [
-            _Declaration(encoding, is_key, has_cells, is_sql, keeps_uuids) for encoding in reversed(known)
+            _Declaration(encoding, is_key, has_cells, is_sql) for encoding in reversed(known)
         ]
         self._field_order = max((encoding.field_order for encoding in known), default=())
         self.is_typed = any(declaration.types[0].kind != "any" for declaration in self._declarations)
@@ -181,14 +178,11 @@ class RowFitter:
 class _Declaration:
     """The conversion to one declaration. Its methods return the same object for a value that fits as it is."""
 
-    def __init__(
-        self, encoding: Encoding, is_key: bool, has_cells: bool, is_sql: bool, keeps_uuids: bool
-    ) -> None:
+    def __init__(self, encoding: Encoding, is_key: bool, has_cells: bool, is_sql: bool) -> None:
         self._encoding = encoding
         self._is_key = is_key
         self._has_cells = has_cells
         self._is_sql = is_sql
-        self._keeps_uuids = keeps_uuids
         self.types = encoding.types
         self._is_binary = encoding.format == "msgpack"
         self._has_omitted_varying = False
@@ -272,21 +266,8 @@ class _Declaration:
                 raise unexpected(_name(accepted), value) from None
         if accepted.limits:
             check_limits(fitted, accepted)
-        return self._uuid(fitted, doubts) if kind == "uuid" and not accepted.written else fitted
-
-    def _uuid(self, text: str, doubts: list[Misfit]) -> str:
-        """Spell a UUID as its class does, because SQL compares it as a string."""
-        standard = str(msgspec.convert(text, UUID))
-        if standard == text:
-            return text
-        if not self._keeps_uuids:
-            return standard
-        doubts.append(
-            Misfit(
-                f"SQL does not match {text!r} with {standard!r}; write the rows into a new topic to convert it"
-            )
-        )
-        return text
+        # A UUID is spelled as its class does, because SQL compares it as a string.
+        return str(msgspec.convert(fitted, UUID)) if kind == "uuid" and not accepted.written else fitted
 
     def _scalar(self, value: Any, accepted: Accepted) -> Any:
         kind = accepted.kind

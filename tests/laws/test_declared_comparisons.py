@@ -11,8 +11,6 @@ import msgspec
 import pytest
 
 from streamlog.errors import SqlError
-from streamlog.sql.persistent import planner
-from streamlog.sql.semantics import VERSION_10
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, Box, dataclass, dataclass_of
 from tests.laws.queries import FORMS, QUESTIONS
@@ -137,23 +135,6 @@ def test_query_that_precedes_the_records_orders_by_value(scene):
     assert scene.sql("SELECT a FROM result") == [("PT100S",)]
     for seconds, count in (99, 1), (100, 0), (9, 1):
         assert len(scene.sql("SELECT a FROM result WHERE a > ?", timedelta(seconds=seconds))) == count
-
-
-def test_query_of_an_earlier_release_keeps_its_order_and_says_so(scene, warned, monkeypatch):
-    low, _, high = fill(scene, STRINGS["duration_dataclass"])
-    query = "SELECT shop, MAX(detail) AS a FROM items GROUP BY shop"
-    with monkeypatch.context() as earlier:
-        earlier.setattr(planner, "SEMANTICS", VERSION_10)
-        scene.cluster.sql(f"CREATE TABLE result AS {query}")
-    for _ in range(2):
-        rows = scene.cluster.sql("SELECT a FROM result")
-        assert rows[0].a == low
-        assert "ordered as text" in str(rows.warnings) and "DROP TABLE result DELETE TOPIC" in str(
-            rows.warnings
-        )
-    scene.sql("DROP TABLE result DELETE TOPIC")
-    warned.take()
-    assert answer(scene, query, "TABLE") == [(high,)]
 
 
 def test_duration_is_compared_with_intervals_but_not_with_numbers(scene):

@@ -31,6 +31,7 @@ from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.offline_partitions import start_offline_partitions
 from tests.promises.positions import start_positions
 from tests.promises.queries import start_queries
+from tests.promises.query_rules import start_query_rules
 from tests.promises.uuid_keys import start_uuid_keys
 
 LINE_CHARACTERS_MAX = 118
@@ -69,6 +70,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "periodic-jobs": start_periodic_jobs,
         "positions": start_positions,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
+        "query-rules": start_query_rules,
         "uuid-keys": start_uuid_keys,
     }
 

@@ -10,6 +10,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, connectors, count, pitfalls, serde, sum_
+from streamlog.errors import SqlError
 from tests.support.backend_kinds import committed
 
 
@@ -93,8 +94,20 @@ def test_queries_that_ask_for_changes_get_them(cluster, change):
     rows(cluster, "CREATE STREAM copies AS SELECT id, fee FROM loans")
     for source in ("TOPIC 'loans' WHERE", "loans WHERE rowoffset >= 0 AND", "copies WHERE"):
         assert rows(cluster, f"SELECT fee FROM {source} id = 1") == [(1,), (9,)]
-    pitfalls.ignore(cluster, frozenset({"query-reads-history"}))
-    assert rows(cluster, "SELECT COUNT(*) FROM loans") == [(5,)]
+
+
+def test_query_that_needs_changes_is_rejected_with_advice_that_works(cluster, change):
+    change("UPDATE loans SET fee = 1 WHERE id = 1")
+    create = "CREATE TABLE fees AS SELECT id, FIRST(fee) AS fees FROM {} GROUP BY id"
+    with pytest.raises(
+        SqlError, match=r"not supported on a table.*FROM TOPIC 'loans'.* CREATE STREAM changes"
+    ):
+        cluster.sql(create.format("loans"))
+    with pytest.raises(SqlError) as error:
+        cluster.sql(create.format("loans").replace("(fee", "(fea"))
+    assert "FROM TOPIC" not in str(error.value)
+    cluster.sql(f"CREATE STREAM changes WITH (kafka_topic='loans'); {create.format('changes')}")
+    assert rows(cluster, "SELECT fees FROM fees WHERE id = 1") == [(9,)]
 
 
 def test_columns_follow_migrations(cluster, change):

@@ -1,19 +1,16 @@
-"""Ignoring `query-reads-history` changes the results of only the cluster or command that names it."""
+"""Ignoring `query-reads-history` changes no result."""
 
 import asyncio
-from contextlib import contextmanager
 
 import pytest
 
 import streamlog
 import streamlog.aio
-from streamlog import pitfalls
 from streamlog.cli import main
 
 NAME = "query-reads-history"
 SUM = "SELECT SUM(value) AS total FROM stock"
 OF_ROWS = 20
-OF_CHANGES = 21
 
 
 @pytest.fixture
@@ -40,42 +37,24 @@ def persistent_query(cluster):
     return cluster.sql("SELECT total FROM totals")[0].total
 
 
-@contextmanager
-def other_command(path):
-    with pitfalls.ignored_by_command(frozenset({NAME})):
-        yield
-
-
 QUERIES = [pull_query, lookup, persistent_query]
-OTHERS = {
-    "cluster": lambda path: streamlog.open(":memory:", ignore_warnings=[NAME]),
-    "handle of the same directory": lambda path: streamlog.open(path, sync="off", ignore_warnings=[NAME]),
-    "command": other_command,
-}
-
-
-@pytest.mark.parametrize("query", QUERIES)
-@pytest.mark.parametrize("other", OTHERS.values(), ids=OTHERS)
-def test_others_do_not_change_a_result(path, query, other):
-    with streamlog.open(path, sync="off") as cluster, other(path):
-        assert query(cluster) == OF_ROWS
 
 
 @pytest.mark.parametrize("query", QUERIES)
 @pytest.mark.parametrize("shared", [False, True])
-def test_cluster_that_names_it_reads_changes(path, query, shared):
+def test_cluster_that_names_it_reads_rows(path, query, shared):
     with streamlog.open(path, sync="off", shared=shared, ignore_warnings=[NAME]) as cluster:
-        assert query(cluster) == OF_CHANGES
+        assert query(cluster) == OF_ROWS
 
 
-def test_read_only_and_asyncio_clusters_that_name_it_read_changes(path):
+def test_read_only_and_asyncio_clusters_that_name_it_read_rows(path):
     async def total():
         async with streamlog.aio.open(path, ignore_warnings=[NAME]) as cluster:
             return (await cluster.sql(SUM))[0].total
 
-    assert asyncio.run(total()) == OF_CHANGES
+    assert asyncio.run(total()) == OF_ROWS
     with streamlog.open(path, mode="r", ignore_warnings=[NAME]) as cluster:
-        assert pull_query(cluster) == OF_CHANGES
+        assert pull_query(cluster) == OF_ROWS
 
 
 @pytest.mark.parametrize(
@@ -83,8 +62,6 @@ def test_read_only_and_asyncio_clusters_that_name_it_read_changes(path):
     [SUM, "CREATE TABLE t AS SELECT key, SUM(value) AS total FROM stock GROUP BY key; SELECT total FROM t"],
     ids=["reading", "writing"],
 )
-@pytest.mark.parametrize(("flags", "expected"), [([], OF_ROWS), (["--ignore-warnings", NAME], OF_CHANGES)])
-def test_only_a_command_that_names_it_reads_changes(path, capsys, statements, flags, expected):
-    with streamlog.open(":memory:", ignore_warnings=[NAME]):
-        assert main(["sql", statements, "--dir", str(path), *flags]) == 0
-    assert str(expected) in capsys.readouterr().out.split()
+def test_command_that_names_it_reads_rows(path, capsys, statements):
+    assert main(["sql", statements, "--dir", str(path), "--ignore-warnings", NAME]) == 0
+    assert str(OF_ROWS) in capsys.readouterr().out.split()

@@ -25,12 +25,12 @@ def test_nan_equals_itself(cluster, condition):
     assert column(cluster, condition) == [True, True, False, False]
 
 
-def test_stored_queries_keep_their_meaning():
+def test_stored_query_compares_nan_like_a_new_one():
     with memory_cluster() as cluster:
         cluster.sql(SOURCES)
         query = "SELECT id FROM s WHERE f = f"
         store_old_entry(cluster, "numbers", "CREATE STREAM numbers (id INT)", query, semantics=2)
-        assert sorted(rows(cluster, "SELECT * FROM numbers")) == [(3,), (4,)]
+        assert sorted(rows(cluster, "SELECT * FROM numbers")) == [(1,), (2,), (3,), (4,)]
 
 
 @pytest.mark.parametrize("options", ["", STANDARD, "WITH (key_format='JSON')"])

@@ -8,7 +8,6 @@ from struct import pack
 
 import pytest
 
-from streamlog.sql.persistent import planner
 from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, warnings, written
 
 
@@ -57,30 +56,6 @@ def test_branches_have_the_common_type(cluster):
 def test_date_plus_interval_has_a_type(cluster, source, interval, expected):
     declare(cluster, "s", "d DATE, n INT", b'{"d":"2026-01-05","n":1}', b'{"d":"2026-01-05","n":2}')
     assert both_ways(cluster, f"SELECT d + {interval} AS due FROM {source}") == [(due,) for due in expected]
-
-
-def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
-    declare(cluster, "s", "d DATE", *[b'{"d":"2026-01-05"}'] * 2)
-    query = "SELECT d + INTERVAL 1 DAY AS due, COUNT(*) AS n FROM s GROUP BY d + INTERVAL 1 DAY"
-    plan = planner.Planner.persistent_query
-
-    def as_second_version(self, text, query, parameters, before=None, *others, **options):
-        return plan(
-            self,
-            text,
-            query,
-            parameters,
-            before or planner.CatalogueEntry(None, semantics_version=2),
-            *others,
-            **options,
-        )
-
-    with monkeypatch.context() as patch:
-        patch.setattr(planner.Planner, "persistent_query", as_second_version)
-        cluster.sql(f"CREATE TABLE t AS {query}; SELECT * FROM t; PAUSE t")
-    spread(cluster, "s", b'{"d":"2026-01-05"}')
-    cluster.sql("RESUME t")
-    assert rows(cluster, "SELECT * FROM t") == [("2026-01-06", 3)]
 
 
 @pytest.mark.parametrize("condition", ["TRUE", "id = 6", "rowoffset = 3 AND id = 6"])

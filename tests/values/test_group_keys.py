@@ -5,8 +5,6 @@ from datetime import datetime, timezone
 import pytest
 
 from streamlog import Streams, serde
-from streamlog.sql.persistent import planner
-from streamlog.sql.semantics import VERSION_2, VERSION_8
 from streamlog.testing import TopologyDriver
 from tests.schemas.samples import field, record, rows
 from tests.values.topics import EAST, send
@@ -55,15 +53,13 @@ def test_bytes_differ_from_their_base64_in_a_pull_query(cluster):
     assert rows(cluster, "SELECT COUNT(*) FROM t x JOIN t y ON x.u = y.u") == [(2,)]
 
 
-@pytest.mark.parametrize(("semantics", "counts"), [(VERSION_2, [(1,), (1,)]), (VERSION_8, [(2,)])])
 @pytest.mark.parametrize(
     ("type", "nested"), [("ARRAY<DOUBLE>", lambda x: [x]), ("STRUCT<a DOUBLE>", lambda x: {"a": x})]
 )
-def test_nested_zeros_are_one_key_in_a_new_query(cluster, monkeypatch, type, nested, semantics, counts):
-    monkeypatch.setattr(planner, "SEMANTICS", semantics)
+def test_nested_zeros_are_one_key_in_a_new_query(cluster, type, nested):
     cluster.sql(f"CREATE STREAM s (x {type}) WITH (kafka_topic='t')")
     cluster.sql("CREATE TABLE g AS SELECT x, COUNT(*) AS n FROM s GROUP BY x")
     for zero in (0.0, -0.0):
         send(cluster, "json", {"x": nested(zero)})
         found = cluster.sql("SELECT n FROM g")
-    assert ([tuple(row) for row in found], "-0.0" in str(found.warnings)) == (counts, semantics is VERSION_2)
+    assert [tuple(row) for row in found] == [(2,)]

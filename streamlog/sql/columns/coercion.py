@@ -44,7 +44,6 @@ from streamlog.sql.functions.types import (
     text_of,
     type_of_value,
 )
-from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -123,9 +122,7 @@ class Coercion:
             for operand in operands
         ]
 
-    def compared(
-        self, nodes: Sequence[syntax.Expression], semantics: Semantics, is_list: bool = False
-    ) -> list[CompiledExpression]:
+    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
         if first.type == BOOLEAN and all(other.type.is_number for other in others):
@@ -145,10 +142,10 @@ class Coercion:
             operands = [
                 operand if operand.type.name in MOMENTS else self.as_string(operand) for operand in operands
             ]
-        return self.as_times(nodes, operands, semantics)
+        return self.as_times(nodes, operands)
 
     def as_times(
-        self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression], semantics: Semantics
+        self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression]
     ) -> list[CompiledExpression]:
         """Normalize the strings of a comparison if one of them is a constant date or timestamp."""
         if operands[0].type.name not in ("STRING", ANY):
@@ -157,10 +154,7 @@ class Coercion:
             self._written(node) if operand.type == STRING else None
             for node, operand in zip(nodes, operands, strict=True)
         ]
-        times = list(filter(is_time_string, constants))
-        if not semantics.compares_time_strings and any(" " in str(time) for time in times):
-            note_outdated("a string is compared with a timestamp literal as text")
-        if not times or not semantics.compares_time_strings:
+        if not any(map(is_time_string, constants)):
             return operands
         return list(map(self._as_time, nodes, operands))
 

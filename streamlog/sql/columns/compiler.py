@@ -46,7 +46,6 @@ from streamlog.sql.functions.operators import (
     divide_decimals,
     divide_exact,
     divide_parts,
-    divide_unscaled,
     equal_doubles,
     is_in,
     item,
@@ -76,7 +75,6 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, operands_of
-from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Parameters, SqlValue
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
@@ -186,7 +184,7 @@ class Compiler:
         name = f"p{node.number}"
         value = self.scope.parameters[node.number]
         self.names[name] = value
-        type = type_of_parameter(value) if node.semantics.scaled_decimal_parameters else type_of_value(value)
+        type = type_of_parameter(value)
         if type == UNKNOWN and value is not None:
             warn(
                 [
@@ -242,9 +240,7 @@ class Compiler:
         """Compile one operator. `first` is its left operand, which may be compiled already."""
         sign = node.operator
         nodes = (first, node.right)
-        both = (
-            self.coercion.compared(nodes, node.semantics) if sign in _SIGNS else self.coercion.together(nodes)
-        )
+        both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
         if sign == "+" and STRING in (both[0].type, both[1].type):
             both = [self.coercion.as_string(operand) for operand in both]
         left, right = both
@@ -259,7 +255,7 @@ class Compiler:
                     return self._made(
                         both, f"{check}.compare({{}}, {{}})".format, BOOLEAN, makes_null=not is_native
                     )
-            if sign in ("=", "<>") and node.semantics.nan_equals_nan and all(map(_can_be_nan, nodes, both)):
+            if sign in ("=", "<>") and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
                 return self._made(both, equal.format, BOOLEAN)
             if _is_same_kind(left.type, right.type):
@@ -271,9 +267,7 @@ class Compiler:
         is_in_days = moves_date and self._is_in_days(node.right if left.type.name == "DATE" else node.left)
         moving = type_of_moving(sign, left.type, right.type, is_in_days)
         if moving is not None:
-            if moves_date and not node.semantics.typed_date_arithmetic:
-                moving = UNKNOWN
-            elif moves_date and not is_in_days:
+            if moves_date and not is_in_days:
                 call = f"{self.value(promoted)}({call('{}', '{}')}, {self.value(moving)})".format
             return self._made(both, call, moving, makes_null=True)
         if sign == "+" and {left.type.name, right.type.name} == {"STRING", ANY}:
@@ -286,9 +280,8 @@ class Compiler:
         if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
             call = f"{self.value(divide_parts)}({{}}, {{}})".format
         elif sign == "/" and type.scale is not None:
-            divide = divide_decimals if node.semantics.scaled_quotients else divide_unscaled
-            call = f"{self.value(divide)}({{}}, {{}}, {self.value(type)})".format
-        elif sign == "/" and type.name == "DECIMAL" and node.semantics.divides_integers_as_decimals:
+            call = f"{self.value(divide_decimals)}({{}}, {{}}, {self.value(type)})".format
+        elif sign == "/" and type.name == "DECIMAL":
             call = f"{self.value(divide_exact)}({{}}, {{}})".format
         made = self._made(both, call, type, makes_null=True)
         if type.name in _INTEGERS and (
@@ -386,7 +379,7 @@ class Compiler:
 
     def between(self, node: syntax.Between) -> CompiledExpression:
         nodes = node.operand, node.low, node.high
-        operand, low, high = operands = self.coercion.compared(nodes, node.semantics)
+        operand, low, high = operands = self.coercion.compared(nodes)
         self.coercion.check_ordered(nodes, operands)
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
@@ -410,7 +403,7 @@ class Compiler:
         return CompiledExpression(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
     def contained(self, node: syntax.In) -> CompiledExpression:
-        operand, *values = self.coercion.compared((node.operand, *node.values), node.semantics, is_list=True)
+        operand, *values = self.coercion.compared((node.operand, *node.values), is_list=True)
         if not node.values:  # A subquery returned no rows.
             return CompiledExpression(f"({node.is_not})", BOOLEAN, False)
         constants = [self.constant(value) for value in node.values]
@@ -419,9 +412,7 @@ class Compiler:
         kinds = set(map(type, constants))
         is_integer = operand.type.name in _INTEGERS and operand.is_sure
         if (kinds == {str} and operand.type == STRING) or (kinds == {int} and is_integer):
-            if node.semantics.compares_time_strings and any(
-                map(is_time_string, [self.constant(node.operand), *constants])
-            ):
+            if any(map(is_time_string, [self.constant(node.operand), *constants])):
                 constants = list(map(normalized_time, constants))
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
             return self._made([operand], among.format, BOOLEAN)
@@ -461,7 +452,7 @@ class Compiler:
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
         nodes = node.left, node.right
-        both = self.coercion.as_times(nodes, self.coercion.together(nodes), node.semantics)
+        both = self.coercion.as_times(nodes, self.coercion.together(nodes))
         left, right = (operand.source for operand in both)
         return CompiledExpression(
             f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
@@ -481,9 +472,8 @@ class Compiler:
         ):
             subject = self.coercion.exactly(node.subject)
         left = precompiled(node.subject, replace(subject, source=name))
-        semantics = replace(node.semantics, nan_equals_nan=True)  # in CASE, under all rules
         tests = [
-            self.compile(syntax.Binary("=", left, value, semantics, at=value.at, width=value.width)).source
+            self.compile(syntax.Binary("=", left, value, at=value.at, width=value.width)).source
             for value in conditions
         ]
         if left is not node.subject:
@@ -580,11 +570,7 @@ class Compiler:
         self._calls.append(node)
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
-        called = node.name
-        if called == "TIMESTAMPDIFF" and not node.semantics.timestampdiff_counts_complete_units:
-            called = "DATE_DIFF"
-            note_outdated("TIMESTAMPDIFF counts the boundaries between units instead of complete units")
-        function = find_function(called, [argument.type for argument in arguments], node.semantics)
+        function = find_function(node.name, [argument.type for argument in arguments])
         if isinstance(function, str):
             raise self.scope.error(node, function)
         self._check_constants(name, given)
@@ -611,11 +597,7 @@ class Compiler:
         node = window_functions.with_common_type(node, lambda part: self.compile(part).type)
         given = [argument for argument in node.arguments if not isinstance(argument, syntax.Star)]
         if node.has_number and self.compile(node.order_by[0].expression).type.name == "DATE":
-            if node.semantics.date_range_needs_interval:
-                raise self.scope.error(
-                    node, "RANGE over a DATE needs a unit, as in INTERVAL 6 DAYS PRECEDING"
-                )
-            note_outdated("a number in RANGE over a DATE counts milliseconds")
+            raise self.scope.error(node, "RANGE over a DATE needs a unit, as in INTERVAL 6 DAYS PRECEDING")
         for expression in (*node.partition_by, *(each.expression for each in node.order_by)):
             self.compile(expression)
         type = window_functions.type_of(node.name, [self.compile(argument).type for argument in given])

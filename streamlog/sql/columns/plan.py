@@ -42,7 +42,6 @@ from streamlog.sql.parsing.tree_transforms import (
     parts_of,
     with_case,
 )
-from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
 from streamlog.streams.for_sql.aggregates import Aggregate
 from streamlog.streams.for_sql.rows import col
@@ -291,16 +290,12 @@ class Plan:
         source = query.source.alias or query.source.name
         self.rows = ExpressionEvaluator(text, table.columns, parameters, source, table.named)
         self._case_sensitive = self.rows.scope().case_sensitive
-        if not query.semantics.names_keep_case:
-            if not self._case_sensitive.isdisjoint(name.name.upper() for name in columns_in(query)):
-                note_outdated("columns whose names differ only in case can be confused")
-            self._case_sensitive = set()
         query = changed(query, self._marked) if self._case_sensitive else query
         self.text = text
         self.query = query
         self._check_functions()
         self.selected = self._selected(query, table)
-        self.names = unique_names(self.selected, not query.semantics.names_keep_case)
+        self.names = unique_names(self.selected)
         self._aliases = {
             name: column.expression for name, column in zip(self.names, self.selected, strict=True)
         }
@@ -666,7 +661,7 @@ def _with_merged_columns(columns: list[ResultColumn], query: syntax.Query) -> li
     return columns
 
 
-def unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[str]:
+def unique_names(columns: Sequence[ResultColumn]) -> list[str]:
     """Make names unique by appending a numeric suffix to duplicates.
 
     Names that differ in case are duplicates only if they come from different sources, as `id` and `ID` in a join.
@@ -677,7 +672,7 @@ def unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[st
     def is_taken(name: str, source: str | None) -> bool:
         if name in found or name.upper() not in sources:
             return name in found
-        return ignores_case or (None not in (first := sources[name.upper()], source) and first != source)
+        return None not in (first := sources[name.upper()], source) and first != source
 
     for column in columns:
         number = 1

@@ -64,7 +64,6 @@ from streamlog.sql.formats.value_formats import JsonValues, ValueDecoder
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import is_marking
-from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.for_sql.deployment import read_committed
@@ -135,7 +134,7 @@ class TopicSource:
         layout: TopicLayout | None = None,
         remembered: Found | None = None,
         *,
-        semantics: Semantics | None = None,
+        is_stored: bool = False,
         event_time: EventTime | None = None,
         cluster: Cluster | None = None,
         value_version: int | None = None,
@@ -152,7 +151,7 @@ class TopicSource:
             layout: The declared schema, or None to infer it from the records.
             remembered: The schema that was inferred when the query was created. Its columns stay the same
                 regardless of the records added or deleted since.
-            semantics: The rules of a stored query, or None for a new one.
+            is_stored: Whether a stored query reads the topic.
             event_time: The column that replaces the timestamps of the records.
             cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
             reading: The topic's description, if it has one and no declared schema.
@@ -176,7 +175,6 @@ class TopicSource:
         self.partitions = partitions
         self.event_time = event_time
         self.cluster = cluster
-        self.semantics = SEMANTICS if semantics is None else semantics
         self._make_consumer = make_consumer
         self._nonce = nonce
         self.is_declared = layout is not None
@@ -202,11 +200,11 @@ class TopicSource:
         read_lines = None
         if cluster is not None and (reading is None or not reading.has_structured_values):
             read_lines = partial(read_committed, cluster, topic, fields=("value", "headers"))
-        self._inference = Inference(self._topic_types, remembered, semantics, reading is not None, read_lines)
+        self._inference = Inference(self._topic_types, remembered, is_stored, reading is not None, read_lines)
         self._inference.rare_columns = dict(rare_columns or {})
         self._source_tables = [] if cluster is None else source_tables_of(cluster, topic)
         self._added_columns = AddedColumns(self._source_tables)
-        self._is_stored = semantics is not None
+        self._is_stored = is_stored
         self._warnings = SampleWarnings()
         self.registered: SchemaSample | None = None
         """The registered data in the sample, or None if there can be none."""
@@ -239,18 +237,15 @@ class TopicSource:
         if isinstance(layout.values, JsonLogValues | LineValues):
             layout.values.checks = self.log_checks
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
-        columns_win = self.semantics.columns_hide_pseudo_columns
-        hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
+        hidden = filter(self._is_hidden, layout.values.columns)
         self._renamed = {
             f"{field}_field": field for field in hidden if f"{field}_field" not in self._in_values
         }
         regular |= self._in_values | {
             name: layout.values.columns[original] for name, original in self._renamed.items()
         }
-        taken = set(regular)
-        if columns_win:
-            lower = {name.lower() for name in regular}
-            taken |= lower if self.is_declared else lower.intersection(OVERRIDABLE)
+        lower = {name.lower() for name in regular}
+        taken = set(regular) | (lower if self.is_declared else lower.intersection(OVERRIDABLE))
         entire_type = (self._entire_values or layout.values).entire_type
         pseudo = OF_RECORDS | dict.fromkeys(("value", "rowvalue"), entire_type)
         if self.reading is not None:
@@ -263,11 +258,7 @@ class TopicSource:
 
     def _is_hidden(self, field: str) -> bool:
         """Return whether a pseudo-column takes precedence over a field of the same name."""
-        if self.is_declared or field not in OF_RECORDS:
-            return False
-        if not self.semantics.columns_hide_pseudo_columns:
-            return field not in ("rowkey", "rowvalue")
-        return field not in OVERRIDABLE
+        return not self.is_declared and field in OF_RECORDS and field not in OVERRIDABLE
 
     def has_text(self, column: str) -> bool:
         """Return whether a column was inferred from CSV cells, whose text `text_column` can provide."""

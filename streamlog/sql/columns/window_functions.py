@@ -150,7 +150,7 @@ def with_common_type(node: syntax.Over, type_of: Callable[[syntax.Expression], S
     if own.name in TEMPORAL and other.name == "STRING":
         default = syntax.Cast(default, syntax.Type(own.name), at=node.at, width=node.width)
     first, last = (
-        syntax.Case(None, ((syntax.Literal(is_value), value),), default, node.semantics, **place)
+        syntax.Case(None, ((syntax.Literal(is_value), value),), default, **place)
         for is_value in (True, False)
     )
     return msgspec.structs.replace(node, arguments=(first, offset, last))

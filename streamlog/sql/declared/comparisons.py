@@ -10,7 +10,7 @@ Groups are formed by text. So are the equalities of two durations or decimals, w
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,7 +20,6 @@ from streamlog.sql.declared.names import CONSTANTS, Names, function_name
 from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, UUID
 from streamlog.sql.functions import comparable_forms as forms
 from streamlog.sql.parsing.tree_transforms import columns_in
-from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import Parameters, SqlValue
 
 Operands = Sequence[syntax.Expression]
@@ -36,10 +35,11 @@ _SELECT_AMONG_ELEMENTS: Final = ("ARRAY_MIN", "ARRAY_MAX", "ARRAY_SORT")
 class Comparisons:
     """The rewriting of the nodes that see the same names. The operands of a node have been rewritten before it."""
 
-    def __init__(self, names: Names, parameters: Parameters, semantics: Semantics, is_pull: bool) -> None:
+    def __init__(self, names: Names, parameters: Parameters, is_pull: bool, joins_text: bool) -> None:
+        """`joins_text` is true if two columns of UUIDs are compared as they are spelled."""
         self._names = names
         self._parameters = parameters
-        self._semantics = semantics
+        self._joins_text = joins_text
         self._is_pull = is_pull
 
     def rewritten(self, node: syntax.Node) -> syntax.Node:
@@ -65,23 +65,16 @@ class Comparisons:
     def sort_key(self, node: syntax.Expression) -> syntax.Expression:
         """Return the expression by which the values of another are ordered, which may be the same object."""
         kind = self._names.traits(node).kind
-        return self._applied(_ORDER_FUNCTIONS[kind], node) if self._orders(kind) else self._as_number(node)
+        return self._applied(_ORDER_FUNCTIONS[kind], node) if kind in ORDERED else self._as_number(node)
 
     def _as_number(self, node: syntax.Expression) -> syntax.Expression:
-        is_mixed = self._names.traits(node).kind == NUMBER and self._semantics.compares_declared_values
-        return self._applied(forms.AS_NUMBER, node) if is_mixed else node
+        return self._applied(forms.AS_NUMBER, node) if self._names.traits(node).kind == NUMBER else node
 
     def constant(self, node: syntax.Node) -> SqlValue:
         """Return the value of a literal or parameter, or else None."""
         if isinstance(node, syntax.Parameter) and node.number < len(self._parameters):
             return self._parameters[node.number]
         return node.value if isinstance(node, syntax.Literal) else None
-
-    def _orders(self, kind: str) -> bool:
-        if kind in ORDERED and not self._semantics.compares_declared_values:
-            note_outdated(f"a declared {kind} is ordered as text")
-            return False
-        return kind in ORDERED
 
     def _fix_parameters(self, nodes: Operands) -> None:
         """Keep the plan from being reused with other values for the parameters among some nodes."""
@@ -98,13 +91,13 @@ class Comparisons:
             name = self._names.subqueries[node.at].name
             if query.is_distinct and query.order_by:  # its sort keys must stay among its columns
                 source = syntax.TableReference("", query=query, at=query.at)
-                query = syntax.Query((), source, semantics=self._semantics, at=query.at)
+                query = syntax.Query((), source, at=query.at)
                 selected = syntax.Name(name, at=item.at)
             elif isinstance(selected, syntax.Star):
                 selected = syntax.Name(name, selected.source, at=item.at)
             item = replace(item, expression=self._applied(function, selected), alias=item.alias or name)
             return replace(node, query=replace(query, select=(item,)))
-        return syntax.Call(function, (node,), self._semantics, at=node.at, width=node.width)
+        return syntax.Call(function, (node,), at=node.at, width=node.width)
 
     # -- comparisons -------------------------------------------------------------------------------------
 
@@ -113,7 +106,7 @@ class Comparisons:
             for key, value in (node.left, node.right), (node.right, node.left):
                 if self._is_key_lookup(key, [value]):
                     spellings = self._spellings([value])
-                    listed = syntax.In(key, spellings, False, self._semantics, at=node.at, width=node.width)
+                    listed = syntax.In(key, spellings, False, at=node.at, width=node.width)
                     return node if len(spellings) == 1 else listed
         is_equality = isinstance(node, syntax.IsDistinct) or node.operator in EQUALITIES
         left, right = self._compared((node.left, node.right), is_equality)
@@ -127,14 +120,13 @@ class Comparisons:
         if len(kinds) != 1:
             return operands
         (kind,) = kinds
-        is_current = self._semantics.compares_declared_values
         if kind == UUID:
-            return self._as_uuids(operands) if is_current else operands
-        if may_be_join or (is_equality and not is_current):
+            return operands if may_be_join and self._joins_text else self._as_uuids(operands)
+        if may_be_join:
             return operands
         self._fix_parameters(operands)
         constants = [value for value in map(self.constant, operands) if value is not None]
-        if any(_PARSERS[kind](value) is None for value in constants) or not self._orders(kind):
+        if any(_PARSERS[kind](value) is None for value in constants):
             return operands
         return [self._order_key(kind, operand) for operand in operands]
 
@@ -148,9 +140,7 @@ class Comparisons:
 
     def _is_key_lookup(self, key: syntax.Expression, values: Operands) -> bool:
         column = self._names.column(key)
-        is_uuid_key = (
-            column.is_key and column.traits.kind == UUID and self._semantics.compares_declared_values
-        )
+        is_uuid_key = column.is_key and column.traits.kind == UUID
         return is_uuid_key and all(isinstance(value, CONSTANTS) for value in values)
 
     def _spellings(self, values: Operands) -> tuple[syntax.Expression, ...]:
@@ -193,7 +183,7 @@ class Comparisons:
             return replace(node, arguments=(arguments[0], self.sort_key(arguments[1])))
         if len(arguments) == 2 and name == "NULLIF":
             return self._null_if(node)
-        if len(arguments) == 2 and name == "ARRAY_CONTAINS" and self._semantics.compares_declared_values:
+        if len(arguments) == 2 and name == "ARRAY_CONTAINS":
             element = self._names.traits(arguments[0]).element or PLAIN
             if UUID in (element.kind, self._names.traits(arguments[1]).kind):
                 return replace(
@@ -208,9 +198,8 @@ class Comparisons:
         left, right = self._compared(node.arguments)
         if (left, right) == node.arguments:
             return node
-        place: dict[str, Any] = {"semantics": self._semantics, "at": node.at, "width": node.width}
         value = node.arguments[0]
-        value_if_equal = syntax.Case(left, ((right, value),), None, **place)
+        value_if_equal = syntax.Case(left, ((right, value),), None, at=node.at, width=node.width)
         return replace(node, arguments=(value, value_if_equal))
 
     def _with_order(self, name: str, arguments: Operands) -> tuple[syntax.Expression, ...] | None:
@@ -218,15 +207,15 @@ class Comparisons:
         first, *rest = arguments
         traits = self._names.traits(first)
         if name in ("GREATEST", "LEAST"):
-            if any(self._orders(self._names.traits(argument).kind) for argument in arguments):
+            if any(self._names.traits(argument).kind in ORDERED for argument in arguments):
                 return tuple(self._applied(forms.WITH_ORDER, argument) for argument in arguments)
         elif name == "TOPK" and isinstance(first, syntax.MakeStruct):
-            if self._orders(traits.fields.get(forms.SORT_FIELD, PLAIN).kind):
+            if traits.fields.get(forms.SORT_FIELD, PLAIN).kind in ORDERED:
                 fields = dict(first.fields)
                 fields[forms.SORT_FIELD] = self._applied(forms.WITH_ORDER, fields[forms.SORT_FIELD])
                 return replace(first, fields=tuple(fields.items())), *rest
         elif name in _SELECT_AMONG_ROWS or name in _SELECT_AMONG_ELEMENTS:
             compared = traits if name in _SELECT_AMONG_ROWS else traits.element or PLAIN
-            if self._orders(compared.kind):
+            if compared.kind in ORDERED:
                 return self._applied(forms.WITH_ORDER, first), *rest
         return None

@@ -45,7 +45,7 @@ class _Source(NamedTuple):
 
 
 def with_declared_values(
-    query: syntax.Query, source_of: SourceOf, parameters: Parameters, *, is_pull: bool
+    query: syntax.Query, source_of: SourceOf, parameters: Parameters, *, is_pull: bool, joins_text: bool
 ) -> tuple[syntax.Query, Traits]:
     """Return a statement as it must be planned for its sources, and the traits of its result rows."""
     parts = list(parts_of(query))
@@ -58,7 +58,7 @@ def with_declared_values(
     if not any(traits or (tests_null and _may_have_class(topic)) for topic, traits in sources.values()):
         return query, PLAIN
     columns = {name: _topic_columns(topic, traits, is_pull) for name, (topic, traits) in sources.items()}
-    query, results = _Rewriter(query, columns, parameters, is_pull).query(query, None)
+    query, results = _Rewriter(columns, parameters, is_pull, joins_text).query(query, None)
     return query, Traits(fields={column.name: column.traits for column, _ in results})
 
 
@@ -86,18 +86,18 @@ class _Rewriter:
 
     def __init__(
         self,
-        statement: syntax.Query,
         topics: dict[tuple[str, bool], _Source],
         parameters: Parameters,
         is_pull: bool,
+        joins_text: bool,
     ) -> None:
-        self._semantics = statement.semantics
+        self._joins_text = joins_text
         self._topics = topics
         self._parameters = parameters
         self._is_pull = is_pull
 
     def _comparisons(self, names: Names) -> Comparisons:
-        return Comparisons(names, self._parameters, self._semantics, self._is_pull)
+        return Comparisons(names, self._parameters, self._is_pull, self._joins_text)
 
     def query(self, query: syntax.Query, outer: Names | None) -> tuple[syntax.Query, list[_Result]]:
         """Rewrite one SELECT, and also return its result columns."""
@@ -243,7 +243,7 @@ def _expanded(star: syntax.Star, query: syntax.Query, sources: Sequence[_Source]
 
 def _with_unique_names(results: Iterator[_Result]) -> list[_Result]:
     listed = list(results)
-    names = unique_names([ResultColumn(column.name, expression) for column, expression in listed], False)
+    names = unique_names([ResultColumn(column.name, expression) for column, expression in listed])
     return [
         _Result(replace(result.column, name=name), result.expression)
         for result, name in zip(listed, names, strict=True)

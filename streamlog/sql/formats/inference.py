@@ -30,7 +30,6 @@ from streamlog.sql.functions.types import (
     UNKNOWN,
     SqlType,
 )
-from streamlog.sql.semantics import Semantics
 from streamlog.values.inference import KINDS, MIXED, common_kind
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ class Inference:
         self,
         topic_types: TopicTypes,
         remembered: Found | None,
-        semantics: Semantics | None,
+        is_stored: bool,
         is_described: bool = False,
         read_lines: ReadTopic | None = None,
     ) -> None:
@@ -63,7 +62,7 @@ class Inference:
         Args:
             topic_types: The types that CSV columns have over all files.
             remembered: The schema that was inferred when a stored query was created.
-            semantics: The rules of that query, or None if the query is not stored.
+            is_stored: Whether the query is stored.
             is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
             read_lines: The function that reads the topic, or None if its records cannot be log lines.
         """
@@ -83,7 +82,7 @@ class Inference:
         self._is_described = is_described
         self._integer_booleans: set[str] = set()
         self._remembered = remembered
-        self._semantics = semantics
+        self._is_stored = is_stored
         self.has_keys = False
         self._has_cell_types = False
         self._fields: dict[str, set[str]] = {}
@@ -102,8 +101,7 @@ class Inference:
         """Widen the schema to include a batch of records."""
         self.has_keys = self.has_keys or any(key is not None for key in part.keys or ())
         rows = json_values(part.values or [])
-        applies_types = self._semantics is None or self._semantics.applies_csv_types
-        if applies_types and part.headers and any(part.headers):
+        if part.headers and any(part.headers):
             decided = cache(self._topic_types.decided)
             for row, headers in zip(rows, part.headers, strict=False):
                 if isinstance(row, dict) and (types := types_of(headers)):
@@ -205,7 +203,7 @@ class Inference:
         """The log format that gives the topic its columns, if any does."""
         if isinstance(self._remembered, str):
             return self._remembered
-        if self._semantics is None:
+        if not self._is_stored:
             return self._sampled_format if 2 * self._objects < self._values else None
         # A stored query that remembers no log format did not use one, and keeps the columns of JSON.
         has_fields = self._remembered or any(map(self._is_visible, self._fields))
@@ -259,8 +257,7 @@ class Inference:
 
     def _is_visible(self, name: str) -> bool:
         """Return false for a field that would replace a pseudo-column in a stored query."""
-        would_hide = self._semantics is not None and self._semantics.columns_hide_pseudo_columns
-        return not (would_hide and name.lower() in OVERRIDABLE)
+        return not (self._is_stored and name.lower() in OVERRIDABLE)
 
     def _type(self, name: str) -> SqlType:
         marks = self._marks(name)

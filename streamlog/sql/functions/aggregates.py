@@ -295,7 +295,5 @@ IN_ROW_ORDER: Final = (
     "COLLECT_LIST", "COLLECT_SET", "STRING_AGG", "STRING_AGG_DISTINCT", "EARLIEST_BY_OFFSET", "LATEST_BY_OFFSET",
 )  # fmt: skip
 """The aggregates whose results show the order of their rows."""
-REPLACEABLE: Final = ("VAR_POP", "STDDEV_POP", "BOOL_AND", "BOOL_OR")
-"""The aggregates that a user-defined function replaces, because programs for earlier releases can use these names."""
 
-__all__ = ["AGGREGATES", "COUNT_ROWS", "IN_ROW_ORDER", "REPLACEABLE", "SqlAggregate", "col", "numbers_only"]
+__all__ = ["AGGREGATES", "COUNT_ROWS", "IN_ROW_ORDER", "SqlAggregate", "col", "numbers_only"]

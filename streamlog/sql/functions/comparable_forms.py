@@ -13,13 +13,13 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from datetime import timedelta
-from decimal import Decimal
+from decimal import Context, Decimal
 from functools import lru_cache
 from typing import Any, Final
 
 from streamlog.sql.conversions import MISREAD, report_nulls
 from streamlog.sql.functions.signatures import Definitions, first_type
-from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.types import DECIMAL, STRING, UNKNOWN, SqlType
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.numbers import EXACT, is_exact
 
@@ -31,6 +31,8 @@ DURATION_ORDER: Final = "DURATION ORDER"
 AS_NUMBER: Final = "AS NUMBER"
 WITH_ORDER: Final = "WITH ORDER"
 WITHOUT_ORDER: Final = "WITHOUT ORDER"
+RAW_QUOTIENT: Final = "RAW QUOTIENT"
+"""A quotient within a key that has `KeyForms.has_raw_numbers`."""
 SORT_FIELD: Final = "sort_col"
 """The field by which TOPK orders several columns."""
 
@@ -149,6 +151,10 @@ def _without_order(value: SqlValue) -> SqlValue:
     return _CLASSES.get(class_name, str)(text)
 
 
+def _raw_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
+    return Context(prec=28).divide(left, right) if right and left is not None else None
+
+
 def _decimal_order_type(types: Sequence[SqlType]) -> SqlType:
     """An operand that cannot be a decimal keeps its type, so that the comparison is still rejected."""
     return STRING if types[0].is_number else types[0]
@@ -166,4 +172,5 @@ INTERNAL: Final[Definitions] = {
     AS_NUMBER: (_as_number, lambda types: types[0] if types[0].is_number else UNKNOWN),
     WITH_ORDER: (_with_order, lambda types: UNKNOWN if types[0].is_number else types[0]),
     WITHOUT_ORDER: (_without_order, first_type),
+    RAW_QUOTIENT: (_raw_quotient, DECIMAL),
 }

@@ -171,11 +171,6 @@ def divide_decimals(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
     return EXACT.plus(quotient) if is_short else rounded
 
 
-def divide_unscaled(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
-    """Divide exact numbers to 28 digits, for queries without the rule `scaled_quotients`."""
-    return Context(prec=28).divide(left, right) if right else None
-
-
 def divide_exact(left: SqlValue, right: SqlValue) -> SqlValue:
     """Divide decimals that have no declared scale. Either may be an integer that COALESCE or CASE has chosen."""
     return _divide(Decimal(left) if type(left) is int else left, right)

@@ -29,9 +29,8 @@ from streamlog.sql.functions import (
     urls,
 )
 from streamlog.sql.functions.other_dialects import EQUIVALENTS
-from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule, first_type
+from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
 from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
-from streamlog.sql.semantics import Semantics
 
 
 class ScalarFunction(msgspec.Struct, frozen=True):
@@ -178,13 +177,6 @@ _register_all(
 )
 _BUILT_IN: Final = dict(FUNCTIONS)
 _ROUND_TO_DOUBLE: Final = _wrapped("ROUND", numeric.round_to_double, False)
-_IMPRECISE_TYPES: Final[dict[str, TypeRule]] = {
-    "ROUND": lambda types: BIGINT if len(types) == 1 else types[0],
-    **dict.fromkeys(("CEIL", "FLOOR", "REMAINDER"), first_type),
-    "ENTRIES": lambda types: SqlType("ARRAY"),
-    "AS_MAP": lambda types: SqlType("MAP"),
-}
-"""The result types that differ in queries without the rule `precise_function_types`."""
 _UNLISTED: Final = {
     **{
         name: msgspec.structs.replace(
@@ -239,7 +231,7 @@ def wrong_argument_count(name: str, least: int, most: int | None, count: int) ->
     return f"{name} takes {expected} argument{'' if (most or least) == 1 else 's'}, not {count}"
 
 
-def find_function(name: str, arguments: Sequence[SqlType], semantics: Semantics) -> ResolvedFunction | str:
+def find_function(name: str, arguments: Sequence[SqlType]) -> ResolvedFunction | str:
     """Resolve a function for the given argument types, or return an error message if the call is invalid."""
     function = _lookup(name)
     if function is None:
@@ -247,17 +239,12 @@ def find_function(name: str, arguments: Sequence[SqlType], semantics: Semantics)
     if message := wrong_argument_count(name, function.least, function.most, len(arguments)):
         return message
     call = function.call
-    is_built_in = function is _BUILT_IN.get(function.name)
-    is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
-    is_imprecise = is_built_in and not semantics.precise_function_types
-    if is_rounded and (is_imprecise or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
-        call = _ROUND_TO_DOUBLE
-    if is_built_in and function.name == "ROUND" and semantics.rounds_near_halves:
-        call = numeric.with_near_halves(call)
-    if not is_imprecise and BYTES in arguments and (overload := _bytes_overload(function, arguments)):
+    if function is _BUILT_IN.get(function.name) and function.name == "ROUND":
+        is_double = len(arguments) == 2 and not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)
+        call = numeric.with_near_halves(_ROUND_TO_DOUBLE if is_double else call)
+    if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
-    rule = _IMPRECISE_TYPES.get(function.name, function.type) if is_imprecise else function.type
-    return ResolvedFunction(call, rule(arguments), isinstance(function.returns, SqlType))
+    return ResolvedFunction(call, function.type(arguments), isinstance(function.returns, SqlType))
 
 
 def _bytes_overload(function: ScalarFunction, arguments: Sequence[SqlType]) -> ResolvedFunction | None:

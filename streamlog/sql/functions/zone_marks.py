@@ -30,9 +30,9 @@ _has_folds = getattr(speedups, "has_folds", None)
 
 
 @contextmanager
-def marking_zones(is_enabled: bool = True) -> Iterator[None]:
+def marking_zones() -> Iterator[None]:
     """Mark the times with a zone that the current thread decodes. The results of a SELECT are never marked."""
-    token = is_marking.set(is_enabled)
+    token = is_marking.set(True)
     try:
         yield
     finally:

@@ -9,14 +9,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import error_at
-from streamlog.sql.semantics import Semantics
 from streamlog.sql.syntax import (
     Binary,
     Expression,
     Field,
-    Join,
     Lambda,
-    Literal,
     Name,
     Node,
     Parameter,
@@ -25,7 +22,7 @@ from streamlog.sql.syntax import (
 )
 from streamlog.sql.typedefs import Fingerprint, Parameters
 
-_NOT_COMPARED = ("at", "width", "digits", "type", "semantics", "has_number", "on_blank")
+_NOT_COMPARED = ("at", "width", "digits", "type", "has_number", "on_blank")
 
 
 def parts_of(node: Node) -> Iterator[Node]:
@@ -159,20 +156,6 @@ def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
     names = _names_of(node)
     within = (lambda child: None if _is_one_of(child, names) else change(child)) if names else change
     fields = {name: changed(getattr(node, name), within) for name in node.__struct_fields__}
-    return type(node)(**fields)
-
-
-def with_semantics(node: Any, semantics: Semantics) -> Any:
-    """Return a copy of a tree that follows the rules of a stored query."""
-    if isinstance(node, tuple):
-        return tuple(with_semantics(child, semantics) for child in node)
-    if not isinstance(node, Node):
-        return semantics if isinstance(node, Semantics) else node
-    if isinstance(node, Literal) and not semantics.exact_literals:
-        return replace(node, digits="")
-    if isinstance(node, Join) and not semantics.star_merges_using_columns:
-        node = replace(node, using=())  # The parser has added its conditions to ON.
-    fields = {name: with_semantics(getattr(node, name), semantics) for name in node.__struct_fields__}
     return type(node)(**fields)
 
 

@@ -26,14 +26,15 @@ from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
-from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
+from streamlog.sql.parsing.tree_transforms import changed, parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
 from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.catalogue.readings import implies_lookups, prefers_history, reading_of
+from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
+from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -51,7 +52,6 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.semantics import SEMANTICS, note_outdated, noting_outdated
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.deployment import read_committed, read_recorded
 from streamlog.streams.for_sql.programs import Hooks, Streams
@@ -82,6 +82,10 @@ class _Use(msgspec.Struct, frozen=True):
     """Whether the query comes from a statement rather than from the catalogue."""
     has_default_rules: bool = False
     """Whether that statement lacks the property `semantics`."""
+
+    @property
+    def key_forms(self) -> KeyForms:
+        return CURRENT_FORMS if self.before is None else self.before.key_forms
 
 
 class Planner:
@@ -115,6 +119,27 @@ class Planner:
         known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True))
         return topic, topic.is_table or (known is not None and known.kind == "TABLE")
 
+    def stored_source(self, entry: CatalogueEntry, source: syntax.TableReference) -> TopicSource:
+        """Resolve a source of a stored query, with the columns that the query knows."""
+        return self._resolve(entry.query or "", source, _Use(before=entry, is_new=False))[1]
+
+    def with_current_classes(self, entry: CatalogueEntry) -> CatalogueEntry:
+        """Give a stored query the current description of each source's class, if it has the same columns.
+
+        The first descriptions do not show which strings are durations.
+        """
+        for node in sources_of(query_of(entry)):
+            source = self.stored_source(entry, node)
+            if source.reading is not None:
+                reading = self._reading(source.name, _Use(before=entry), may_be_table=True)
+                found = entry.found | {source.name + _READING: msgspec.json.encode(reading).decode()}
+                if (
+                    self.stored_source(candidate := replace(entry, found=found), node).columns
+                    == source.columns
+                ):
+                    entry = candidate
+        return entry
+
     def topic(
         self,
         name: str,
@@ -133,11 +158,9 @@ class Planner:
             name,
             len(self._cluster.topic(name)),
             nonce,
-            None
-            if known is None
-            else known.bound(self._cluster).layout(SEMANTICS if before is None else before.semantics),
+            None if known is None else known.bound(self._cluster).layout(),
             None if remembered is None else from_text(remembered),
-            semantics=None if before is None else before.semantics,
+            is_stored=before is not None,
             event_time=None if known is None else known.event_time,
             cluster=self._cluster,
             value_version=int(value_version) if isinstance(value_version, str) else None,
@@ -157,8 +180,7 @@ class Planner:
             description = description_of(self._cluster, topic) if use.is_new else None
             if description is None or use.query is None or not may_be_table:
                 return None if description is None else Reading(description)
-            wants_rows = use.wants_rows and not prefers_history(self._cluster)
-            return reading_of(description, topic, use.query, wants_rows)
+            return reading_of(description, topic, use.query, use.wants_rows)
         stored = use.before.found.get(topic + _READING)
         if not isinstance(stored, str):
             return None
@@ -249,12 +271,16 @@ class Planner:
         use = _Use(query, fills_table, before, has_default_rules=rules is None)
         try:
             persistent = self._plan(text, query, parameters, use, kind, chosen)
-        except SqlError:
-            if not any(self._has_current_rows(node, use) for node in sources_of(query)):
-                raise
-            # Some queries are possible only over changes. They were accepted before tables had descriptions.
-            persistent = self._plan(text, query, parameters, replace(use, wants_rows=False), kind, chosen)
-        # Earlier releases stored queries that these checks reject, and those queries must still run.
+        except SqlError as error:
+            changes = replace(use, wants_rows=False)
+            for node in sources_of(query):
+                if self._has_current_rows(node, use):
+                    with suppress(SqlError):
+                        self._plan(text, query, parameters, changes, kind, chosen)
+                        error = _with_history_hint(error, self.topic_of(node.name))
+                    break
+            raise error from None
+        # Stored queries are exempt from these checks, because they must continue.
         if isinstance(persistent, SimpleQuery):
             persistent.check_volatile_calls(is_stored=kind is not None)
         check_subquery_order(text, query)
@@ -293,12 +319,10 @@ class Planner:
     ) -> Continuous:
         if (before := use.before) is not None:
             before.check_version()
-        semantics = SEMANTICS if before is None else before.semantics
-        if semantics is not query.semantics:
-            query = with_semantics(query, semantics)
         nodes = sources_of(query)
         is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
-        ignores_order = before is not None and not semantics.nested_queries and text == before.query
+        # A stored query keeps its planner, and the simple one has no use for ORDER BY.
+        ignores_order = before is not None and before.rules == KSQLDB and text == before.query
         is_nested = is_nested or (bool(query.order_by) and not ignores_order)
         sides: list[QuerySource] = []
         names: list[str] = []
@@ -316,7 +340,12 @@ class Planner:
         sources = [side.source for side in sides]
         self._prepare(text, query, sources, before)
         traits = StatementTraits(self._catalogue, None if use.is_new else before)
-        query = traits.rewritten(query, lambda node: by_name[node.name.upper()].source, parameters)
+        query = traits.rewritten(
+            query,
+            lambda node: by_name[node.name.upper()].source,
+            parameters,
+            joins_text=use.key_forms.has_raw_uuids,
+        )
 
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
@@ -329,11 +358,8 @@ class Planner:
             if rules == KSQLDB:
                 message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
                 raise error_at(text, query.at, query.width, message)
-            if before is not None and not semantics.nested_queries:
-                message = f"{before.name} was created by an earlier version; DROP it with DELETE TOPIC to use this form"
-                raise error_at(text, query.at, query.width, message)
             return NestedQuery(
-                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters
+                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters, use.key_forms
             )
 
         try:
@@ -377,7 +403,8 @@ class Planner:
     def _side(
         self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use, kind: str | None
     ) -> QuerySource:
-        side = side_of(node, *self._resolve(text, node, use), query)
+        side = side_of(node, *self._resolve(text, node, use), query, use.key_forms)
+        side.key_forms = use.key_forms
         entry = self._catalogue.find(node.name)
         if not side.is_table:
             side.versions_advice = added_versions_advice(side.source, node, query)
@@ -394,7 +421,7 @@ class Planner:
         writers = self.feeding([name])
         if any(combines_rows(query_of(writer)) for writer in writers):
             return True
-        if implies_lookups(query, self._cluster):
+        if implies_lookups(query):
             return False
         if reading is not None and reading.is_lookup:
             return True  # The join would follow this declared table if the query used no record metadata.
@@ -418,30 +445,23 @@ class Planner:
         kind = self._target(entry).kind
         return self._plan(
             entry.query or "",
-            query_of(entry),
+            _with_range_units(query_of(entry)),
             entry.parameters,
             _Use(before=entry, is_new=False),
             kind,
             entry.rules,
         )
 
-    def outdated_rules(self, entry: CatalogueEntry) -> list[str]:
-        """Describe how the rules that a stored query keeps from an earlier release can make its result wrong."""
-        query = query_of(entry)
-        with noting_outdated() as effects:
-            try:
-                if entry.rules is None:
-                    check_windowed_keys(entry.query or "", query, self._is_windowed_stream)
-            except SqlError:
-                note_outdated("a join matches records of different windows")
-            try:
-                check_subquery_order(entry.query or "", query)
-            except SqlError:
-                note_outdated("a function ignores the ORDER BY of its subquery")
-            # The query may call functions that only other processes have.
-            with suppress(SqlError, UnknownTopicOrPartitionError):
-                self.application(entry)
-        return effects
+    def rejected_form(self, entry: CatalogueEntry) -> str | None:
+        """Return the reason why a stored query could not be created now, if its form can give a wrong result."""
+        text, query = entry.query or "", query_of(entry)
+        try:
+            check_subquery_order(text, query)
+            if entry.rules != STANDARD:
+                check_windowed_keys(text, query, self._is_windowed_stream)
+        except SqlError as error:
+            return str(error).splitlines()[0]
+        return None
 
     def application(self, entry: CatalogueEntry, hooks: Hooks | None = None) -> Streams:
         """Build the application for the query of a catalogue entry."""
@@ -535,11 +555,30 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
     return found
 
 
+def _with_history_hint(error: SqlError, topic: str) -> SqlError:
+    """Add the way to read a table's changes to the error of a query that is possible only over those."""
+    message, separator, quotation = str(error).partition("\n")
+    hint = (
+        f". This query reads the current rows of {topic}. Its changes are FROM TOPIC '{topic}' in a pull query, and "
+        f"here the stream of CREATE STREAM changes WITH (kafka_topic='{topic}')"
+    )
+    return SqlError(message + hint + separator + quotation, line=error.line, column=error.column)
+
+
+def _with_range_units(query: syntax.Query) -> syntax.Query:
+    """Let the numbers in a stored query's RANGE frames count milliseconds, which a new one must say for a DATE."""
+
+    def change(node: syntax.Node) -> syntax.Node | None:
+        return replace(node, has_number=False) if isinstance(node, syntax.Over) else None
+
+    accepted: syntax.Query = changed(query, change)
+    return accepted
+
+
 def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters) -> syntax.Query:
     """Return a query without subqueries as it must be written for the columns of its sources."""
     tables = [side.source for side in sides]
-    if tables[0].semantics.columns_hide_pseudo_columns:
-        query = with_precedence(query, [side.name for side in sides], tables)
+    query = with_precedence(query, [side.name for side in sides], tables)
     stores_rows = bool(query.joins or (query.group_by and tables[0].is_table))
     return _with_grace(with_cell_text(query, tables, parameters, stores_rows), sides)
 

@@ -85,7 +85,7 @@ class MaterializedTable:
         groups = {f"group {number}": number for number in range(len(persistent.plan.groups))}
         self._groups = {
             name: groups[column.expression.name]
-            for name, column in zip(persistent.plan.names, persistent.plan.selected, strict=True)
+            for name, column in zip(topic.shown, persistent.plan.selected, strict=False)
             if isinstance(column.expression, syntax.Name) and column.expression.name in groups
         }
         """The result columns that are part of the key, with their positions in it."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED
 from streamlog.client.services.sql_exports import CATALOGUE
@@ -19,7 +18,6 @@ from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.execution import collecting_warnings, warn
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.sources import Statement
 from streamlog.sql.typedefs import Parameters
@@ -83,7 +81,6 @@ class PreparedLookup:
         self._definitions = (
             self._views_of(CATALOGUE),
             self._views_of(FLOW_TOPIC),
-            pitfalls.is_ignored(HISTORY_WARNING),
             *map(FUNCTIONS.get, self._calls),
         )
         plan = self._plan if definitions == self._definitions else None

@@ -40,7 +40,7 @@ def alter(context: Context, text: str, part: ScriptStatement, parameters: Parame
     create = _with_columns(entry.create, statement.columns)
     (parsed,) = parse(create)
     assert isinstance(parsed, syntax.Create)
-    check_options(create, parsed, declared(create, parsed, entry.semantics))
+    check_options(create, parsed, declared(create, parsed, entry.key_forms.is_plain))
     context.catalogue.put(name, altered := replace(entry, create=create))
     warn_of_added_columns(context, entry, altered)
     return done(f"altered {before.kind.lower()} {name}")

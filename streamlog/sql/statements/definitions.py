@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -17,13 +17,15 @@ from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, 
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn_by_name
-from streamlog.sql.functions.types import DIGITS_MAX, SqlType
+from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
+from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS
+from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
@@ -32,11 +34,12 @@ from streamlog.sql.persistent.edits.replacement import Replacement, deleted_inpu
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.persistent.upgrade.steps import upgraded
 from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of_dropped
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
-from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
@@ -45,7 +48,6 @@ from streamlog.sql.statements.schema_columns import (
     with_schema_columns,
 )
 from streamlog.sql.typedefs import Parameters
-from streamlog.values.numbers import PRECISION_MAX
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -66,15 +68,15 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
             message = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
             raise error_at(text, made.at, made.width, message)
     text, made, written = with_schema_columns(context, text, made, part.text)
-    semantics = SEMANTICS
+    forms = CURRENT_FORMS
     if before is not None and before.create and declared_in(before.create).keys == declared(text, made).keys:
-        semantics = before.semantics  # The keys must still be written like those in the topic.
-    known = declared(text, made, semantics)
+        forms = before.key_forms  # The keys must still be written like those in the topic.
+    known = declared(text, made, forms.is_plain)
     check_options(text, made, known)
     there = spelled(made.name, context.cluster.topics)
     if there not in (None, made.name) and "kafka_topic" not in dict(made.options):
         written = _over_topic(written, made, str(there))
-        known = declared_in(written, semantics)
+        known = declared_in(written, forms.is_plain)
     if before is not None and before.create and before.declared.topic != known.topic:
         _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
@@ -86,7 +88,9 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     ):
         message = f"its topic {known.topic!r} deletes records after the default of seven days, and their rows with them"
         warn_by_name("table-topic-expires", f"table {made.name}", message, known.topic)
-    entry = CatalogueEntry(written, semantics_version=semantics.version, versions=versions_of(context, known))
+    entry = CatalogueEntry(
+        written, semantics_version=VERSION, key_forms=forms, versions=versions_of(context, known)
+    )
     context.catalogue.put(made.name, entry)
     warn_of_added_columns(context, before, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
@@ -103,6 +107,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         return done(f"{made.name} already exists")
     if before is not None and (not made.or_replace or before.create is None):
         raise _already_exists(text, made, made.name)
+    before = None if before is None else upgraded(context, before)
     name = made.name if before is None else before.name
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
@@ -115,7 +120,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
     # A query that is older than the declaration of its topic keeps its layout.
-    target = declared_target(context, text, made, topic) if before is None or before.target_class else None
+    is_older = before is not None and (before.target_class is None or before.target_class.keeps_keys)
+    target = None if is_older else declared_target(context, text, made, topic)
     fills_table = made.kind == "TABLE" and "null_keys" not in options
     plan = partial(
         context.planner.persistent_query, made.text, query, values, before, made.kind, fills_table=fills_table
@@ -138,12 +144,14 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         values,
         persistent.found,
         name=name,
-        semantics_version=persistent.semantics.version,
+        semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
         skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
         target_class=known.target_class,
     )
+    if before is not None:
+        entry.key_forms, entry.inferred_types = before.key_forms, before.inferred_types
     context.set_policy(text, made, entry, policy)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
@@ -166,10 +174,16 @@ def _result(
     target: DeclaredTarget | None,
 ) -> tuple[str, Declaration]:
     """Return the CREATE statement for the result of a query, and its declaration."""
-    columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
+    columns = persistent.columns if before is None else _as_before(persistent.columns, before)
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")
     keys = _declare_keys(context, text, made, persistent, options, target)
+    if any(
+        columns[key].name not in IN_KEYS
+        for key in keys
+        if key.upper() in (before.inferred_types if before else ())
+    ):
+        keys = []  # The existing rows have that column in their values.
     columns = exact_columns(columns, keys, options)
     selected = [column for column in columns if column in keys]
     if selected != keys:
@@ -179,7 +193,7 @@ def _result(
     written = create_text(
         made.kind, made.name if before is None else before.name, columns, keys, topic, **options
     )
-    known = declared_in(written, persistent.semantics)
+    known = declared_in(written, before is not None and before.key_forms.is_plain)
     if target is not None:
         known = replace(known, target_class=target.target_class(known))
         if before is None or before.create != written:
@@ -215,6 +229,7 @@ def _start(
             sentences.append("The records that it has written stay as they are")
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
+        entry.earlier_rules = [] if replacement.rebuilds else replacement.earlier_rules
         entry.has_earlier_rows = replacement.keeps_earlier_rows
         entry.accepts_earlier_rows = entry.has_earlier_rows and replacement.accepts_earlier_rows()
         if replacement.needs_warning:
@@ -356,24 +371,21 @@ def _declare_keys(
     return keys
 
 
-def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> dict[str, SqlType]:
+def _as_before(columns: dict[str, SqlType], before: CatalogueEntry) -> dict[str, SqlType]:
     """Return the columns of a replacement query, keeping each declared type that its inferred type matches.
 
     Those columns stay declared, and so do the columns that other queries derive from them.
     """
-    known = {name.upper(): type for name, type in declared.items()}
+    values = {name.upper(): type for name, type in (before.declared.columns or {}).items()}
+    types = {name.upper(): type for name, type in before.declared.types.items()}
 
-    def kept(old: SqlType | None, new: SqlType) -> SqlType:
-        # Decimal results used to be limited to `DIGITS_MAX` digits.
-        was_limited = (
-            old is not None
-            and old.precision == DIGITS_MAX
-            and new.name == "DECIMAL"
-            and (new.precision or PRECISION_MAX) > DIGITS_MAX
-        )
-        return old if old is not None and (was_limited or str(old) == str(new)) else new
+    def kept(name: str, new: SqlType) -> SqlType:
+        if name in types and before.inferred_types.get(name) == str(new):
+            return types[name]
+        old = values.get(name)
+        return old if old is not None and str(old) == str(new) else new
 
-    return {name: kept(known.get(name.upper()), type) for name, type in columns.items()}
+    return {name: kept(name.upper(), type) for name, type in columns.items()}
 
 
 def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: Declaration) -> None:

@@ -36,6 +36,7 @@ from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
+from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.declared_targets import declared_target, implicit_target
 from streamlog.sql.statements.definitions import (
     done,
@@ -79,7 +80,7 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     if declared is not None:
         target = replace(target, target_class=declared.target_class(target))
         declared.check(target, target.types)
-        fitted = ClassRecords(context.cluster, target.topic, target.types, is_strict=True)
+        fitted = ClassRecords(context.cluster, target.topic, target.types)
     entry = context.catalogue.find(made.name)
     if target.kind == "TABLE" and entry is not None and entry.query:
         message = f"{made.name} is maintained by a query: INSERT INTO the query's source instead"
@@ -231,7 +232,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         persistent.found,
         into=target.name,
         name=name,
-        semantics_version=persistent.semantics.version,
+        semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
         skip_idle_partitions=skips_idle,

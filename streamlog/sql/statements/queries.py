@@ -28,6 +28,8 @@ from streamlog.sql.persistent.edits.rebuilding import (
 )
 from streamlog.sql.persistent.edits.replacement import split_decision
 from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.upgrade.earlier_rules import explained
+from streamlog.sql.persistent.upgrade.steps import upgraded
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters
@@ -112,6 +114,11 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         message = f"invalid {INCLUDE_LATE}={include_late!r:.80}: expected true or false"
         raise error_at(text, statement.at, statement.width, message)
     decision, _ = split_decision(text, statement, statement.options)
+    entry = before = upgraded(context, entry)
+    if (
+        statement.what == "REBUILD"
+    ):  # The stores of the join get other signatures, so a crash cannot mix the two.
+        entry = replace(entry, key_forms=replace(entry.key_forms, has_raw_uuids=False), earlier_rules=[])
     state = StoredState(context, entry)
     problem = None
     if statement.what == "ACCEPT":
@@ -127,9 +134,9 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         problem += f". To rebuild it regardless, add WITH ({ALLOW_LOSS}=true)" if obstacle.topic else ""
     if problem is not None:
         raise error_at(text, statement.at, statement.width, problem)
-    context.pause(entry)
+    context.pause(before)
     is_done = True
-    with restoring_on_error(context, entry):
+    with restoring_on_error(context, before):
         if statement.what == "ACCEPT":
             state.accept(*Kind)
             entry = replace(entry, accepts_earlier_rows=entry.has_earlier_rows)
@@ -194,10 +201,12 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
     """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning, and then its rules."""
     statement = part.statement
     assert isinstance(statement, syntax.Explain)
+    notes: list[str] = []
     if statement.query is None:
         entry = find_query(context, text, statement, statement.name or "")
         persistent = context.planner.query(entry)
         app = context.planner.application(entry)
+        notes = explained(context, entry)
     else:
         rules, _ = split_rules(text, statement, statement.options)
         persistent = context.planner.persistent_query(
@@ -216,5 +225,6 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
         f"planner: {PLANNERS[persistent.rules]}",
         f"semantics: {persistent.rules}",
         *(f"  {rule}" for rule in persistent.departures),
+        *notes,
     ]
     return Rows(["plan"], [[line] for line in lines])

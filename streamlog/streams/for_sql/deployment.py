@@ -9,6 +9,5 @@ from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.deployment.outdated_outputs import note_outdated, note_unknown_groups
 from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
 from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.rows.topology import changelog_topic, repartition_topic, stores_topic
+from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.tasks.store_signatures import meanings_of, recorded

@@ -65,12 +65,12 @@ def test_persistent_query(cluster, kind, query):
         )
 
 
-def test_stored_query_keeps_its_columns_and_functions(cluster):
+def test_stored_query_keeps_its_columns(cluster):
     query = "SELECT q, Q, TIMESTAMPDIFF(DAY, -1, 1) FROM t WHERE q = 1"
     create = "CREATE STREAM old (q BIGINT, Q_2 BIGINT, timestampdiff BIGINT)"
     store_old_entry(cluster, "old", create, query, semantics=2)
-    assert rows(cluster, "SELECT q, Q_2, timestampdiff FROM old") == [(1, 200, 1)]
-    assert "differ only in case can be confused" in str(cluster.sql("SELECT * FROM old").warnings[0])
+    assert rows(cluster, "SELECT q, Q_2, timestampdiff FROM old") == [(1, 200, 0)]
+    assert "differ only in case were confused" in str(rows(cluster, "EXPLAIN old"))
 
 
 def test_result_names(cluster):

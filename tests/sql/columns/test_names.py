@@ -85,7 +85,7 @@ def test_old_query_keeps_the_pseudo_column(cluster):
     assert rows(cluster, query) == [(2, "a")]
 
 
-def test_old_query_keeps_double_arithmetic(cluster):
+def test_old_query_keeps_its_column_of_doubles(cluster):
     cluster.sql("CREATE STREAM t (price DECIMAL(4, 2)); INSERT INTO t VALUES (2.50)")
     store_old_entry(cluster, "old", "CREATE STREAM old (x DOUBLE)", "SELECT price * 1.5 AS x FROM t")
     assert stored(cluster, "old") == [(None, '{"x":3.75}')]

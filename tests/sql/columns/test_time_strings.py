@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, store_old_entry, warnings
+from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, store_old_entry
 
 TIMES = [
     *("2024-01-01T10:30:00Z", "2024-01-01 10:30:00", "2024-01-01T10:30:00.000Z", "2024-01-01T10:30:00.25Z"),
@@ -65,10 +65,9 @@ def test_materialized_table_finds_other_spellings(cluster, keys):
             assert found == rows(cluster, f"SELECT t FROM events WHERE t {sign} ? ORDER BY t", time)
 
 
-def test_stored_query_of_an_earlier_release_compares_text(cluster):
+def test_stored_query_of_an_earlier_release_compares_times(cluster):
     columns = ", ".join(f"c{number} BOOLEAN" for number in range(len(CONDITIONS)))
     time = "'2024-01-01 10:30:00'"
     store_old_entry(cluster, "old", f"CREATE STREAM old (id INT, {columns})", select(time), semantics=8)
-    as_text = (0, False, True, False, False, True, True, True, True, False, True, None, None)
-    assert rows(cluster, "SELECT * FROM old WHERE id = 0") == [as_text]
-    assert "as text" in warnings(cluster, "SELECT * FROM old")
+    assert sorted(rows(cluster, "SELECT * FROM old")) == sorted(rows(cluster, select(time)))
+    assert "as text" in str(rows(cluster, "EXPLAIN old"))

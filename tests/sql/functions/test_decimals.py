@@ -9,7 +9,6 @@ from decimal import Decimal
 import pytest
 
 from streamlog.errors import SqlError
-from streamlog.sql.semantics import VERSION_2, VERSION_8
 from tests.sql.typed_records import both_ways, memory_cluster, rows, write
 
 
@@ -157,13 +156,3 @@ def test_decimal_parameter_divides_like_its_literal(cluster):
         assert rows(cluster, "SELECT p / ? FROM t", Decimal(digits)) == rows(
             cluster, f"SELECT p / {digits} FROM t"
         )
-
-
-@pytest.mark.parametrize(("semantics", "digits"), [(VERSION_2, 76), (VERSION_8, 7)])
-def test_stored_query_keeps_the_type_of_its_decimal_parameter(cluster, monkeypatch, semantics, digits):
-    cluster.sql("CREATE STREAM s (p DECIMAL(8, 2)) WITH (partitions=2)")
-    with monkeypatch.context() as patch:
-        patch.setattr("streamlog.sql.persistent.planner.SEMANTICS", semantics)
-        cluster.sql("CREATE STREAM t AS SELECT CAST(p / ? AS STRING) AS z FROM s", Decimal("3.00"))
-    cluster.sql("INSERT INTO s VALUES (10.00)")
-    assert rows(cluster, "SELECT z FROM t") == [("3." + "3" * (digits - 1),)]

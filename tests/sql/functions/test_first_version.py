@@ -21,7 +21,6 @@ def cluster():
         ("ABS(price / 7)", "DECIMAL(17, 13)", "1.135714285714285714285714286"),
         ("ROUND(n, 1)", "INTEGER", "3.0"),
         ("ROUND(n, 0)", "INTEGER", "3"),
-        ("ROUND(CAST(1.15 AS DOUBLE) * (n - 2) * 0.1, 2)", "DOUBLE", "0.11"),
     ],
 )
 def test_group_keys_keep_their_spelling(cluster, expression, type, key):

@@ -12,7 +12,6 @@ import streamlog
 from streamlog.errors import SqlError
 from streamlog.sql.persistent import planner
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.semantics import VERSION_2
 from tests.sql.persistent.helpers import STANDARD, bag, send
 
 PER_TEAM = "SELECT team, SUM(hours) AS hours FROM tasks GROUP BY team"
@@ -43,14 +42,13 @@ def ignored(cluster, name):
 def earlier_release(cluster, monkeypatch):
     """Store the queries that the block creates as version 2 did: unchecked, and without their rules."""
     with monkeypatch.context() as patch:
-        patch.setattr(planner, "SEMANTICS", VERSION_2)
         patch.setattr(SimpleQuery, "check_volatile_calls", lambda *_, **__: None)
         yield
     cluster.sql.run(stop_at_end=True)
     cluster.sql("PAUSE ALL")
     catalogue = cluster.sql._context.catalogue
     for entry in catalogue.entries().values():
-        catalogue.put(entry.name, replace(entry, rules=None))
+        catalogue.put(entry.name, replace(entry, rules=None, semantics_version=2))
     cluster.sql("RESUME ALL")
 
 
@@ -154,15 +152,14 @@ def test_queries_of_an_earlier_release_keep_their_planner_and_state(cluster, mon
     assert len(timed) == 2 and "UNIX_TIMESTAMP() is evaluated when a row arrives" in str(timed.warnings[0])
 
 
-def test_queries_of_an_earlier_release_warn_of_the_rules_that_can_be_wrong(cluster, monkeypatch):
+def test_queries_of_an_earlier_release_explain_the_rules_that_can_be_wrong(cluster, monkeypatch):
     days = "SELECT id, TIMESTAMPDIFF(DAY, 0, hours) + TIMESTAMPDIFF(DAY, 1, hours) AS hours FROM events"
     queries = {
-        "TABLE sums AS SELECT team, SUM(x), AVG(x) FROM tasks GROUP BY team": "a sum or average does not recover",
-        "TABLE teams AS SELECT DISTINCT team FROM events": "DISTINCT omits NULL",
-        f"STREAM days AS {days}": "TIMESTAMPDIFF counts the boundaries",
-        "STREAM pairs AS SELECT a.id FROM w a JOIN w b WITHIN 1 HOUR ON a.id = b.id": "different windows",
+        "TABLE sums AS SELECT team, SUM(x), AVG(x) FROM tasks GROUP BY team": "a sum or average did not recover",
+        "TABLE teams AS SELECT DISTINCT team FROM events": "DISTINCT omitted NULL",
+        f"STREAM days AS {days}": "TIMESTAMPDIFF counted the boundaries",
+        "STREAM pairs AS SELECT a.id FROM w a JOIN w b WITHIN 1 HOUR ON a.id = b.id": "have windows in their keys",
         f"TABLE hours AS {PER_TEAM}": None,
-        "TABLE totals AS SELECT team, SUM(x) FROM events GROUP BY team": None,
     }
     cluster.sql(
         "CREATE STREAM w (id STRING KEY, n INT) WITH (window_type='TUMBLING', window_size='1 MINUTE')"
@@ -171,13 +168,10 @@ def test_queries_of_an_earlier_release_warn_of_the_rules_that_can_be_wrong(clust
         patch.setattr(planner, "check_windowed_keys", lambda *_: None)
         cluster.sql(";".join(f"CREATE {query}" for query in queries))
     for query, effect in queries.items():
-        kind, name, _ = query.split(maxsplit=2)
-        warnings = list(map(str, cluster.sql(f"SELECT * FROM {name}").warnings))
-        assert [warning.count(effect) for warning in warnings] == [1] * bool(effect)
-        if name == "sums":
-            assert warnings[0].endswith(f"DROP {kind} {name} DELETE TOPIC and create it again")
-            cluster.sql(f"DROP {kind} {name} DELETE TOPIC; CREATE {query}")
-            assert not cluster.sql(f"SELECT * FROM {name}").warnings
+        name = query.split()[1]
+        plan = "\n".join(row.plan for row in cluster.sql(f"EXPLAIN {name}"))
+        assert effect in plan if effect else "REBUILD" not in plan
+        assert not cluster.sql(f"SELECT * FROM {name}").warnings
 
 
 # -- ignored records -----------------------------------------------------------------------------------------

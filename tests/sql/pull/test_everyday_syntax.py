@@ -136,11 +136,11 @@ def test_new_keywords_remain_names(cluster, query):
     assert both_ways(cluster, query) == [(1,), (2,), (3,), (4,)]
 
 
-def test_user_defined_function_keeps_the_name_of_a_new_aggregate(cluster, monkeypatch):
-    monkeypatch.setitem(AGGREGATES, "BOOL_OR", AGGREGATES["BOOL_OR"])
-    monkeypatch.setitem(registry.FUNCTIONS, "BOOL_OR", None)
-    cluster.sql.function(lambda a, b: a or b, name="bool_or")
-    assert both_ways(cluster, "SELECT bool_or(n > 9, k > 2) b FROM s WHERE id = 4") == [(True,)]
+@pytest.mark.parametrize("name", ["BOOL_OR", "MAX"])
+def test_user_defined_function_does_not_replace_an_aggregate(cluster, monkeypatch, name):
+    monkeypatch.setitem(registry.FUNCTIONS, name, None)
+    cluster.sql.function(lambda value: None, name=name)
+    assert rows(cluster, f"SELECT {name}(id = 4) b FROM s") == [(True,)]
 
 
 def test_suggested_calls_are_valid(cluster):

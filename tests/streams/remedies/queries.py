@@ -9,11 +9,10 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from streamlog import count
+from streamlog import count, serde
 from streamlog.connectors import resend
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
-from streamlog.sql.session import context_of
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
 from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, written
@@ -255,24 +254,16 @@ def insert_into_declared_topic_repeated(shop):
     check_stream(shop, shop.remaining)
 
 
-@follows("To write the topic's class", "[query-drops-zones]")
-def query_of_an_earlier_release_writes_a_class(shop):
-    visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
-    sent = visit("/", datetime(2026, 1, 1, tzinfo=timezone.utc))
-    create = "CREATE TABLE newest AS SELECT page, MAX(at) AS at FROM visits GROUP BY page"
-    visits = shop.cluster.declare_topic("visits", value=visit)
-    catalogue = context_of(shop.cluster).catalogue
-    shop.cluster.declare_topic("newest", key=str, value=visit, table=True)
-    shop.sql(f"{create}; PAUSE newest")
-    entry = catalogue.find("newest")
-    entry.semantics_version = 9
-    entry.target_class = None
-    catalogue.put("newest", entry)
-    visits.write(sent)
-    shop.sql("RESUME newest; SELECT * FROM newest; DROP TABLE newest DELETE TOPIC")
-    newest = shop.cluster.declare_topic("newest", key=str, value=visit, table=True)
-    shop.sql(f"{create}; SELECT * FROM newest")
-    assert [record.value for record in newest.read()] == [sent]
+@follows("To write the topic's keys")
+def query_is_older_than_the_format_of_its_keys(shop):
+    total = make_dataclass("Total", [("n", int)])
+    create = "CREATE TABLE totals AS SELECT page, COUNT(*) AS n FROM visits GROUP BY page"
+    shop.sql(f"CREATE STREAM visits (page STRING); {create}; PAUSE totals; INSERT INTO visits VALUES ('/')")
+    shop.cluster.declare_topic("totals", key=serde.json(str), value=total, table=True)
+    shop.sql("RESUME totals; SELECT * FROM totals; DROP TABLE totals DELETE TOPIC")
+    totals = shop.cluster.declare_topic("totals", key=serde.json(str), value=total, table=True)
+    shop.sql(f"{create}; SELECT * FROM totals")
+    assert totals.get("/") == total(1)
 
 
 @follows("To keep the zones, DROP that result", "[query-drops-zones]")
@@ -572,22 +563,31 @@ def function_missing(shop):
 
 
 @follows(
-    "To recompute it from its input",
-    "DROP {} {} DELETE TOPIC",
-    "TERMINATE it, {} and create both",
-    "created by an earlier version",
+    "To compute those again",
+    "DROP {} {} DELETE TOPIC, and create it again",
+    "To change that",
+    "corrects only its state",
     expires=True,
 )
 def rules_of_an_earlier_release(shop):
-    query = f"{COPY} WHERE TIMESTAMPDIFF(DAY, FROM_UNIXTIME(n), FROM_UNIXTIME(n)) = 0"
-    script = f"CREATE STREAM copy AS {query}; INSERT INTO copy WITH (query_id='more') {query}"
+    script = f"CREATE STREAM copy AS {COPY} WHERE TIMESTAMPDIFF(DAY, FROM_UNIXTIME(n), FROM_UNIXTIME(n)) = 0"
     start(shop, script, "copy"), shop.sql("PAUSE ALL")
-    for name in ("copy", "more"):
-        edit_entry(shop, name, semantics_version=1)
-    shop.error(shop.sql, f"CREATE OR REPLACE STREAM copy AS SELECT * FROM ({query})")
-    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM copy").warnings]
-    shop.sql(f"TERMINATE more; {quoted(shop.messages[-1], DROP)}; {script}")
-    check_stream(shop, shop.remaining * 2)
+    edit_entry(shop, "copy", semantics_version=1)
+    shop.messages += [row.plan for row in shop.sql("EXPLAIN copy")]
+    shop.sql(f"{quoted(shop.messages[-1], DROP)}; {script}")
+    check_stream(shop, shop.remaining)
+
+
+@follows("run REBUILD {}")
+def view_has_rows_of_earlier_rules(shop):
+    shop.sql(
+        "CREATE STREAM loads (kg DOUBLE); CREATE TABLE total AS SELECT SUM(ROUND(kg, 2)) AS kg FROM loads"
+    )
+    shop.sql("INSERT INTO loads VALUES (0.115); SELECT * FROM total; PAUSE total")
+    edit_entry(shop, "total", semantics_version=9)
+    shop.messages += [row.plan for row in shop.sql("EXPLAIN total")]
+    assert [row.kg for row in shop.sql("REBUILD total; SELECT kg FROM total")] == [0.12]
+    assert "REBUILD" not in str([row.plan for row in shop.sql("EXPLAIN total")])
 
 
 # -- joins and declarations ----------------------------------------------------------------------------------

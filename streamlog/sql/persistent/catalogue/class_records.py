@@ -25,28 +25,32 @@ if TYPE_CHECKING:
 
 FITTED_FORMATS: Final = ("json", *BINARY_FORMATS)
 _REMEDY: Final = (
-    "To write the topic's class, DROP the result with DELETE TOPIC, declare it, and create the query again."
+    "To write the topic's keys, DROP the result with DELETE TOPIC, declare it, and create the query again."
 )
 
 
 class TargetClass(msgspec.Struct, frozen=True):
-    """The facts that a query stores about the class of its topic, if that was declared before the query."""
+    """The facts that a query stores about the class of its topic."""
 
     format: str
     """The format of the values."""
     key_fields: tuple[str, ...] = ()
     """The key columns that are also fields of the class."""
+    keeps_keys: bool = False
+    """Whether the query is older than the declaration, and so keeps the spelling of its existing keys."""
 
 
 class ClassRecords:
     """The conversion of serialized keys and values to those of one topic's declarations."""
 
-    def __init__(self, cluster: Cluster, topic: str, types: Mapping[str, SqlType], is_strict: bool) -> None:
-        """Read the declarations. Unless `is_strict`, a record that does not fit is written with a warning."""
+    def __init__(
+        self, cluster: Cluster, topic: str, types: Mapping[str, SqlType], keeps_keys: bool = False
+    ) -> None:
+        """Read the declarations. For `keeps_keys`, see `TargetClass`."""
         self._cluster = cluster
         self._topic = topic
         self._types = types
-        self._is_strict = is_strict
+        self._keeps_keys = keeps_keys
         self._load()
 
     def _load(self) -> None:
@@ -55,7 +59,7 @@ class ClassRecords:
             self._topic, [declaration.key for declaration in self.declarations], is_key=True, is_sql=True
         )
         values = [declaration.value for declaration in self.declarations]
-        self._values = RowFitter(self._topic, values, is_sql=True, keeps_uuids=not self._is_strict)
+        self._values = RowFitter(self._topic, values, is_sql=True)
         self._floats = [
             name
             for name, type in self._types.items()
@@ -84,19 +88,15 @@ class ClassRecords:
 
     def _checked(self, fit: Callable[[bytes], Fitted], data: bytes) -> bytes:
         known = self.declarations
-        remedy = None
         try:
             fitted = fit(data) if known else Fitted(data)
         except Misfit as error:
-            if self._is_strict:
-                self._load()  # A wider class may have been declared since the query started.
-                if self.declarations != known:
-                    return self._checked(fit, data)
-                raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
-            fitted = Fitted(data, str(error))
-            remedy = _REMEDY
+            self._load()  # A wider class may have been declared since the query started.
+            if self.declarations != known:
+                return self._checked(fit, data)
+            raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
         if fitted.doubt is not None:
-            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt, remedy=remedy)
+            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt)
         return fitted.data
 
     def _fitted_key(self, key: bytes) -> Fitted:
@@ -116,11 +116,11 @@ class ClassRecords:
         else:
             given = json_or_string(key if key.lstrip(b"-").isdigit() else readable(key, encoding))
         fitted = self._keys.fit(given)
-        if fitted.data != key and not self._is_strict:
-            raise Misfit(
-                f"the query writes the key {key!r:.60}, which the topic's format spells {fitted.data!r:.60}"
-            )
-        return fitted
+        if fitted.data == key or not self._keeps_keys:
+            return fitted
+        message = f"the query writes the key {key!r:.60}, which the topic's format spells {fitted.data!r:.60}"
+        pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", message, remedy=_REMEDY)
+        return Fitted(key)
 
     def _fitted_value(self, value: bytes) -> Fitted:
         encoding = self.declarations[-1].value
@@ -128,11 +128,9 @@ class ClassRecords:
             return Fitted(value)
         if encoding.format == "json" and not self._values.is_typed:
             return Fitted(value)
-        if encoding.format in BINARY_FORMATS:
-            if json_value(value) is INVALID and readable(value, encoding) is not value:
-                return Fitted(value)  # It has that format already, as with value_format='KAFKA'.
-            if not self._is_strict:
-                raise Misfit(f"the query writes JSON, but the topic's values are {encoding}")
+        is_binary = encoding.format in BINARY_FORMATS and json_value(value) is INVALID
+        if is_binary and readable(value, encoding) is not value:
+            return Fitted(value)  # It has that format already, as with value_format='KAFKA'.
         row = json_or_string(value, is_exact=True)
         for name in self._floats if isinstance(row, dict) else ():
             if isinstance(row.get(name), str):  # The average of decimals has more digits than a DOUBLE.

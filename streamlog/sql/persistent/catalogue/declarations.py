@@ -48,7 +48,6 @@ from streamlog.sql.persistent.catalogue.row_encoding import (
     json_encoder,
     zoned_encoder,
 )
-from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
 from streamlog.values.described_values import BINARY_FORMATS
 from streamlog.values.descriptions import TABLE, Description, Encoding
@@ -172,15 +171,15 @@ class Declaration(msgspec.Struct, frozen=True):
                 key = msgspec.structs.replace(key, shape=TypeShape(kind))
         return Description(key, None, TABLE, source=source)
 
-    def layout(self, semantics: Semantics = SEMANTICS) -> TopicLayout | None:
-        """Return the schema for a query with the given rules, or None if the columns are inferred."""
+    def layout(self) -> TopicLayout | None:
+        """Return the schema for a query, or None if the columns are inferred."""
         if self.columns is None:
             return None
         values = ValueDecoder()
         if self.value_format == "JSON" and not self.is_wrapped:
             values = UnwrappedValues(self.columns)
         elif self.value_format == "JSON":
-            values = JsonValues(self.columns, is_declared=True, has_cell_types=semantics.applies_csv_types)
+            values = JsonValues(self.columns, is_declared=True, has_cell_types=True)
         elif self.value_format == "DELIMITED":
             values = DelimitedValues(self.columns, self.delimiter)
         elif self.value_format == "KAFKA":
@@ -240,8 +239,8 @@ class Declaration(msgspec.Struct, frozen=True):
         return zoned_encoder(encode, columns) if keeps_zones and not self.writes_numbers else encode
 
 
-def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS) -> Declaration:
-    """Validate a parsed CREATE statement and return its declaration.
+def declared(text: str, create: syntax.Create, has_plain_keys: bool = False) -> Declaration:
+    """Validate a parsed CREATE statement and return its declaration. For `has_plain_keys`, see `KeyForms.is_plain`.
 
     Raises:
         SqlError: A column or option is invalid.
@@ -274,7 +273,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
     format: Any = options.get("value_format", options.get("format", "JSON"))
     if format == "KAFKA" and len(columns) != 1:
         raise error_at(text, create.at, create.width, "value_format='KAFKA' needs exactly one column")
-    key_format = _key_format(options, semantics)
+    key_format = _key_format(options, has_plain_keys)
     if key_format == "KAFKA" and len(keys) > 1:
         raise error_at(text, create.at, create.width, "key_format='KAFKA' needs exactly one column")
     window_ms = window_ms_of(text, create, options)
@@ -324,14 +323,14 @@ def _in_key_order(
     return tuple(by_position[position] for position in positions)
 
 
-def _key_format(options: OptionValues, semantics: Semantics) -> str:
+def _key_format(options: OptionValues, has_plain_keys: bool) -> str:
     default = EITHER if options.get("format") == "JSON" else "PLAIN"
     if options.get("format") == "DELIMITED" and "key_delimiter" in options:
         default = "DELIMITED"
     if options.get("format") in SCHEMA_TYPES:
         default = options["format"]
     format: str = options.get("key_format", default)
-    return format if semantics.distinct_key_formats or format == "KAFKA" else "PLAIN"
+    return "PLAIN" if has_plain_keys and format != "KAFKA" else format
 
 
 def _event_time(options: OptionValues, names: list[str]) -> EventTime | None:

@@ -27,8 +27,10 @@ from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.class_records import TargetClass
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
+from streamlog.sql.persistent.catalogue.earlier_entries import restate
+from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
-from streamlog.sql.semantics import RELEASED, SEMANTICS, Semantics
+from streamlog.sql.semantics import VERSION, VERSIONS
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -58,7 +60,7 @@ class CatalogueEntry(msgspec.Struct):
     is_paused: bool = False
     name: str = ""
     semantics_version: int = msgspec.field(default=1, name="semantics")
-    """The version of the SQL rules that the entry was created with. See `sql.semantics`."""
+    """The version of the SQL rules that its state was built with. See `sql.semantics`."""
     on_error: str | None = None
     """The query's policy for records that fail: "raise", "skip", or None for the default."""
     dead_letters: str | None = None
@@ -77,7 +79,7 @@ class CatalogueEntry(msgspec.Struct):
     skip_idle_partitions: bool | None = None
     """The query's value for that option of `Streams`."""
     target_class: TargetClass | None = None
-    """The class that the query writes. A query without one rejects no row, even if its topic is declared."""
+    """The class that the query writes, if its topic was declared when the query last started."""
     create_target: str | None = None
     """The CREATE statement that an INSERT query implies, if its target is a declared topic."""
     column_starts: dict[str, list[int]] = {}
@@ -86,18 +88,24 @@ class CatalogueEntry(msgspec.Struct):
     """Whether an edit has left rows of an earlier query in the table, and no rebuild has followed."""
     accepts_earlier_rows: bool = False
     """Whether the user has chosen to keep those rows, or the table was still empty."""
+    key_forms: KeyForms = CURRENT_FORMS
+    """The properties of its existing keys."""
+    earlier_rules: list[str] = []
+    """The rules of an earlier version that can have affected its rows, until it is rebuilt."""
+    inferred_types: dict[str, str] = {}
+    """The type that the query gives to each column, in uppercase, that an earlier version declared with another."""
 
     @property
-    def semantics(self) -> Semantics:
-        """The entry's rules. One that fails `check_version` gets the current ones, to be listed and dropped."""
-        return RELEASED.get(self.semantics_version, SEMANTICS)
+    def is_outdated(self) -> bool:
+        """Whether it was stored under an earlier version of the rules, and has not been upgraded yet."""
+        return self.semantics_version in VERSIONS[:-1]
 
     def check_version(self) -> None:
         """Raise SqlError unless the entry's rules are known. Call this before its records are read or written."""
-        if self.semantics_version not in RELEASED:
+        if self.semantics_version not in VERSIONS:
             raise SqlError(
                 f"{self.name} was created with version {self.semantics_version} of the SQL rules, and this release "
-                f"supports only versions {', '.join(map(str, RELEASED))}; use the streamlog that created it, or "
+                f"supports only versions {', '.join(map(str, VERSIONS))}; use the streamlog that created it, or "
                 f"{'DROP' if self.create else 'TERMINATE'} it and create it again"
             )
 
@@ -110,7 +118,7 @@ class CatalogueEntry(msgspec.Struct):
         """
         assert self.create is not None
         known = msgspec.structs.replace(
-            declared_in(self.create, self.semantics),
+            declared_in(self.create, self.key_forms.is_plain),
             is_result=bool(self.query),
             versions=self.versions,
             target_class=self.target_class,
@@ -127,7 +135,7 @@ class CatalogueEntry(msgspec.Struct):
             return self
         if self.create_target is None:
             return find(self.into.upper())
-        return CatalogueEntry(self.create_target, name=self.into, semantics_version=self.semantics_version)
+        return CatalogueEntry(self.create_target, name=self.into, semantics_version=VERSION)
 
     @property
     def grace_ms(self) -> int | None:
@@ -249,17 +257,19 @@ def _decoded(data: bytes) -> CatalogueEntry:
         else value
         for value in entry.parameters
     ]
+    if entry.is_outdated:
+        restate(entry)
     return entry
 
 
 @lru_cache(1024)
-def declared_in(text: str, semantics: Semantics = SEMANTICS) -> Declaration:
+def declared_in(text: str, has_plain_keys: bool = False) -> Declaration:
     """Parse a CREATE statement and return its declaration.
 
     Raises:
         SqlError: The statement is invalid.
     """
-    return declared(text, _parsed(text), semantics)
+    return declared(text, _parsed(text), has_plain_keys)
 
 
 @lru_cache(1024)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.described import Reading
@@ -17,11 +16,6 @@ _OF_OTHER_ROWS: Final = ("LAG", "LEAD", "NTH_VALUE", "COUNT", "SUM", "AVG")
 """Window functions that are pointless over one row. Others, such as ROW_NUMBER, may just select the latest version."""
 _ADDING: Final = ("COUNT", "COUNT_IF", "SUM", "AVG")
 """Aggregates to which each version of a row would contribute."""
-
-
-def prefers_history(cluster: object) -> bool:
-    """Return whether a cluster ignores `query-reads-history`, which says that its queries read changes on purpose."""
-    return HISTORY_WARNING in pitfalls.ignored_by(cluster)
 
 
 def asks_for_changes(query: syntax.Query) -> bool:
@@ -101,15 +95,15 @@ def follows_tables(query: syntax.Query) -> bool:
     return not _has_windows(list(parts_of(query))) and not asks_for_changes(query)
 
 
-def implies_lookups(query: syntax.Query, cluster: object) -> bool:
-    """Return whether a query has windows, or its cluster reads history on purpose."""
-    return _has_windows(list(parts_of(query))) or prefers_history(cluster)
+def implies_lookups(query: syntax.Query) -> bool:
+    """Return whether a query has windows."""
+    return _has_windows(list(parts_of(query)))
 
 
 def reading_of(description: Description, name: str, query: syntax.Query, wants_rows: bool) -> Reading:
     """Return how a query reads the undeclared source `name`.
 
-    `wants_rows` is false if its result is a stream, or its cluster reads history on purpose.
+    `wants_rows` is false if its result is a stream.
     """
     if description.kind != TABLE:
         return Reading(description)

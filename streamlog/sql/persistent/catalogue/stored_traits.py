@@ -39,14 +39,17 @@ class StatementTraits:
         parameters: Parameters,
         *,
         is_pull: bool = False,
+        joins_text: bool = False,
     ) -> syntax.Query:
         """Return the statement as it must be planned. `topic_of` resolves the name of a source."""
 
         def source_of(reference: syntax.TableReference) -> tuple[TopicSource, Traits]:
             topic = topic_of(reference)
-            return topic, self._of_source(reference.name, topic)
+            return topic, self.of_source(reference.name, topic)
 
-        query, result = with_declared_values(query, source_of, parameters, is_pull=is_pull)
+        query, result = with_declared_values(
+            query, source_of, parameters, is_pull=is_pull, joins_text=joins_text
+        )
         self._store(_TRAITS, result)
         return query
 
@@ -54,7 +57,8 @@ class StatementTraits:
         if traits:
             self.found[key] = msgspec.json.encode(traits).decode()
 
-    def _of_source(self, name: str, topic: TopicSource) -> Traits:
+    def of_source(self, name: str, topic: TopicSource) -> Traits:
+        """Return the traits of a source's rows."""
         if topic.reading is not None and topic.reading.description.is_declared:
             return described_traits(topic, topic.reading.description)
         if topic.output_shape is not None:

@@ -36,6 +36,8 @@ def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
         return names[0] in (*_IN_ORDER, "BOOLEAN")
     if about.name == "STRING_AGG_DISTINCT":
         return names[0] in STORED_AS_STRINGS
+    if about.name in ("COLLECT_SET", "TOPKDISTINCT", "MODE") and names[0] in CLOCK_TYPES:
+        return True  # A time with a zone has another string than the same time without one.
     if len(names) == 1 and names[0] in _IN_ORDER:
         return False
     return (about.takes_numbers or about.compares or len(names) > 1) and not set(names).isdisjoint(
@@ -115,6 +117,8 @@ class TypedAggregate(Aggregate):
 
 
 def _value(value: SqlValue, type: SqlType) -> SqlValue:
+    if isinstance(value, list) and type.name in CLOCK_TYPES:  # a value of MODE and its count
+        return [_value(item, type) for item in value]
     if type.name == "BYTES" or (type.name in CLOCK_TYPES and isinstance(value, str)):
         return read_back([value], type)[0]
     return cast(value, type) if isinstance(value, str) and type.name != "STRING" else value

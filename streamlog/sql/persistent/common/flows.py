@@ -23,8 +23,8 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import AggregateCall, ExpressionEvaluator
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema
-from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import EACH, VALUES, AnyStream, AnyTable, Node, Operate, StreamOrTable
 from streamlog.streams.for_sql.rows import KeyNumbers, RowBatch
@@ -90,7 +90,7 @@ class StepContext(msgspec.Struct, frozen=True):
     """The lifetime, after its last change, of state that never becomes obsolete. None means indefinitely."""
     is_final: bool = False
     """Whether the statement has EMIT FINAL."""
-    semantics: Semantics = SEMANTICS
+    key_forms: KeyForms = CURRENT_FORMS
 
     def expressions(self, *schemas: RowSchema) -> ExpressionEvaluator:
         """Return the name resolution and type checks for the columns of some schemas."""
@@ -99,7 +99,7 @@ class StepContext(msgspec.Struct, frozen=True):
 
     def rows(self, schema: RowSchema) -> RowExpressions:
         """Return a compiler of expressions over rows of one schema."""
-        return RowExpressions(self.text, self.expressions(schema), schema, self.parameters, self.semantics)
+        return RowExpressions(self.text, self.expressions(schema), schema, self.parameters, self.key_forms)
 
     def error(self, node: syntax.Node, message: str) -> SqlError:
         return error_at(self.text, node.at, node.width, message)

@@ -25,7 +25,6 @@ from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.keys import KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back, restored
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
-from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.for_sql.aggregates import (
     Aggregate,
@@ -56,12 +55,20 @@ class _GroupValue(Aggregate):
         return state
 
 
+class GroupAggregates(Aggregates):
+    """The `streams` aggregates of a GROUP BY, which know what they compute."""
+
+    groups: GroupStates
+
+
 class GroupStates:
     """The aggregates of one GROUP BY.
 
     Attributes:
         aggregates: The `streams` aggregates.
         counter: The position of the one that counts the rows.
+        names: Their names. The first ones belong to `calls`.
+        stored: The name of the aggregate that holds each stored grouping value, by column.
     """
 
     def __init__(
@@ -89,7 +96,7 @@ class GroupStates:
         self._rows = rows
         self._is_table = is_table
         self._is_standard = is_standard
-        self._calls = [call for call, _ in calls]
+        self.calls = [call for call, _ in calls]
         self._arguments: dict[Any, StreamExpression] = {}
         window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms
         self._keys = KeyLayout(
@@ -97,21 +104,22 @@ class GroupStates:
             window_ms=window_ms,
             calendar=None if window is None else window.calendar,
         )
-        self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
+        self.stored = {f"group {number}": f"group{number or ''}" for number in stored}
         parts = {f"a{number}": self._aggregate(*call) for number, call in enumerate(calls)}
-        for part, call in zip(parts.values(), self._calls, strict=True):
+        for part, call in zip(parts.values(), self.calls, strict=True):
             part.arguments = described(constants=list(call.constants))
-        parts |= {self._stored[f"group {number}"]: _GroupValue(value) for number, value in stored.items()}
-        counts = [number for number, call in enumerate(self._calls) if call.about is COUNT_ROWS]
+        parts |= {self.stored[f"group {number}"]: _GroupValue(value) for number, value in stored.items()}
+        counts = [number for number, call in enumerate(self.calls) if call.about is COUNT_ROWS]
         self.counter = counts[0] if counts else len(parts)
         if not counts:
             parts["n"] = count()  # The group must exist even if all its values are NULL.
-        self._names = list(parts)
+        self.names = list(parts)
         single = parts.popitem()[1] if len(parts) == 1 else None
         has_sessions = window is not None and window.kind == "SESSION"
-        self.aggregates = Aggregates(
+        self.aggregates = GroupAggregates(
             single, parts, is_table=is_table, allows_members=not has_sessions, emits_states=True
         )
+        self.aggregates.groups = self
 
     def _argument(self, expression: syntax.Expression) -> StreamExpression:
         """Compile an argument. Aggregates that get the same object share its evaluation."""
@@ -127,19 +135,14 @@ class GroupStates:
         given = list(map(self._argument, call.arguments))
         is_exact = needs_values(about, types)
         takes_numbers = call.takes_numbers and not all(map(self._rows.are_numbers, call.arguments))
-        sums_exactly = self._rows.semantics.exact_float_aggregates
         compared = self._in_state(types[0]) if self._rows.are_numbers(call.arguments[0]) else types[0]
-        may_be_mixed = types[0].may_have_fractions or types[0].name == ANY
-        is_mixed = sums_exactly and may_be_mixed
-        is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
-        if not sums_exactly and is_rounded and self._is_table and about.name in ("SUM", "AVG"):
-            note_outdated("a sum or average does not recover from a NaN, an infinity or a very large value")
-        keeps_zones = self._rows.semantics.keeps_zones and call.type.contains(*CLOCK_TYPES)
-        has_floats = is_mixed or (sums_exactly and types[0].name == "DOUBLE")
+        is_mixed = types[0].may_have_fractions or types[0].name == ANY
+        keeps_zones = call.type.contains(*CLOCK_TYPES)
+        has_floats = is_mixed or types[0].name == "DOUBLE"
         has_own_state = self._is_table and (
             is_sorted(call) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
         )
-        """Whether the state is new enough to hold values of any type."""
+        """Whether the state can hold values of any type."""
 
         def compute(rows: list[Any]) -> list[Any]:
             columns = [argument.compute(rows) for argument in given]
@@ -178,34 +181,31 @@ class GroupStates:
         Over a stream, decimals also keep their own scale, as in a pull query. Over a table, that would make the
         scale depend on retracted rows.
         """
-        is_padded = self._is_table or not self._rows.semantics.aggregates_keep_scale
-        return widened(type) if is_padded else widened(type, None)
-
-    def from_legacy(self, state: list[Any]) -> AggregateState:
-        """Convert a legacy state, which starts with the grouping value. See `migration`."""
-        group, *parts = state
-        if self._stored:
-            parts.append(group)
-        if "n" in self._names:
-            parts.append(1)  # This only marks the group as present; streams never decrement it.
-        return parts[0] if self.aggregates.is_single else parts
+        return widened(type) if self._is_table else widened(type, None)
 
     def key_columns(self, keys: Sequence[Any], used: Collection[str]) -> Block:
         """Return the grouping values and window bounds among `used` that are read from record keys."""
-        names = [name for name in used if name not in self._stored]
+        names = [name for name in used if name not in self.stored]
         if len(self._keys.columns) != 1 or "group 0" not in names or NULL_KEY not in b"".join(keys):
             return self._keys.read(keys, names)
         found = self._keys.read([key.removeprefix(NULL_KEY) for key in keys], names)
         pairs = zip(keys, found["group 0"], strict=True)
         return found | {"group 0": [None if key.startswith(NULL_KEY) else value for key, value in pairs]}
 
+    def grouping_values(self, key: bytes) -> Block:
+        """Return all grouping values of one key without a window."""
+        keys = KeyLayout(self._keys.columns)
+        return keys.read([None if key == NULL_KEY else key], keys.names)
+
     def state_columns(self, states: list[AggregateState], used: Collection[str]) -> Block:
         """Return the other columns among `used`, given the states."""
-        results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
-        block: Block = {name: results[part] for name, part in self._stored.items() if name in used}
-        if self._rows.semantics.typed_group_values:
-            block = {name: restored(column, self._keys.types[name]) for name, column in block.items()}
-        for number, call in enumerate(self._calls):
+        results = dict(zip(self.names, self.aggregates.result_columns(states), strict=True))
+        block: Block = {
+            name: restored(results[part], self._keys.types[name])
+            for name, part in self.stored.items()
+            if name in used
+        }
+        for number, call in enumerate(self.calls):
             if f"aggregate {number}" not in used:
                 continue
             type = DECIMAL if is_decimal_average(call) else self._in_state(call.type)

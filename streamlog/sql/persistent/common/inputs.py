@@ -28,6 +28,7 @@ from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING
@@ -35,7 +36,6 @@ from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.persistent.common.uuid_keys import key_respeller
-from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.for_sql.programs import SourceNode, plain_name
 from streamlog.streams.for_sql.rows import has_none, read_only
@@ -90,6 +90,8 @@ class QuerySource(msgspec.Struct):
     """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
     checked_view: str | None = None
     """Its name, if it is a table or view in which a change after a lookup needs a warning."""
+    key_forms: KeyForms = CURRENT_FORMS
+    """The forms of the keys that the query computes. All its sources have the same."""
 
     @property
     def has_current_rows(self) -> bool:
@@ -114,7 +116,11 @@ class QuerySource(msgspec.Struct):
 
 
 def side_of(
-    node: syntax.TableReference, known: Declaration | None, source: TopicSource, query: syntax.Query
+    node: syntax.TableReference,
+    known: Declaration | None,
+    source: TopicSource,
+    query: syntax.Query,
+    forms: KeyForms,
 ) -> QuerySource:
     """Describe a source of a query. `known` is its declaration, if it has one."""
     name = node.alias or node.name
@@ -144,7 +150,7 @@ def side_of(
         (known.keys.columns and source.key_layout) or known.keys,
         () if key is not None else known.keys.names,
         known.value_format != "NONE",
-        event_time_of(known, query, source.semantics),
+        event_time_of(known, query, forms),
     )
 
 
@@ -222,7 +228,7 @@ def respelled_sources(sides: Sequence[QuerySource]) -> list[str]:
     return sorted(captured | {side.source.name for side in sides if side.respells_keys})
 
 
-def event_time_of(known: Declaration, query: syntax.Query, semantics: Semantics) -> EventTime | None:
+def event_time_of(known: Declaration, query: syntax.Query, forms: KeyForms) -> EventTime | None:
     """Return the column from which a query reads the event time of a source, or None for the timestamp."""
     if known.event_time is not None or known.columns is None:
         return known.event_time
@@ -230,7 +236,7 @@ def event_time_of(known: Declaration, query: syntax.Query, semantics: Semantics)
         isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
         for part in parts_of(query)
     )
-    if not needs_time or known.kind == "TABLE" or not semantics.windows_use_rowtime_column:
+    if not needs_time or known.kind == "TABLE" or forms.has_timestamp_windows:
         return None
     # The windows of a pull query use whichever column is called rowtime.
     return next((EventTime(column) for column in known.order if column.lower() == "rowtime"), None)
@@ -411,7 +417,7 @@ class RowDecoder:
         """The time and checksum of each sampled key's first record, which may be read again after a failure."""
 
     def __call__(self, batch: Batch) -> list[Any]:
-        with marking_zones(self._side.source.semantics.keeps_zones):
+        with marking_zones():
             rows = self._directly(batch)
             if rows is None:
                 rows = self._by_column(batch)

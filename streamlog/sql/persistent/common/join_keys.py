@@ -12,38 +12,36 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
-from streamlog.sql.semantics import SEMANTICS, Semantics, note_outdated
+from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 
 MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
 
-def have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics, table: str | None) -> bool:
+def have_equal_keys(left: SqlType, right: SqlType, forms: KeyForms, table: str | None) -> bool:
     """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50.
 
     If the right type is that of a table's key, `table` is its topic. A key of type ANY has the bytes that its writer
     chose, so it is looked up as INSERT would write the left value, with a warning.
     """
-    if table is not None and right.name == ANY and not _have_equal_keys(left, right, SEMANTICS):
+    if table is not None and right.name == ANY and not _have_equal_keys(left, right):
         message = (
             f"a join looks up {left} values in this table, whose key has the type ANY, so it matches only keys "
             "that are spelled alike, and not 7.0 with 7"
         )
         pitfalls.warn("untyped-join-key", f"topic {table!r}", message, count=0)
         return True
-    are_equal = _have_equal_keys(left, right, semantics)
-    if are_equal and not _have_equal_keys(left, right, SEMANTICS):
-        note_outdated(f"a join of {left} with {right} can miss equal values")
-    return are_equal
+    if forms.has_raw_numbers and left.name == right.name:
+        return True
+    return _have_equal_keys(left, right, not forms.has_raw_joins)
 
 
-def _have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics) -> bool:
+def _have_equal_keys(left: SqlType, right: SqlType, is_strict: bool = True) -> bool:
     names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
-    is_strict = semantics.converts_join_keys
     if is_strict and ANY in names and not names.isdisjoint(("DOUBLE", "DECIMAL", "BYTES")):
         return False  # As ANY, 7.0 is serialized as 7 and bytes as base64.
     if len(names) == 1:
         pairs = zip(_inner_types(left), _inner_types(right), strict=False) if is_strict else ()
-        return left.scale == right.scale and all(_have_equal_keys(*pair, semantics) for pair in pairs)
+        return left.scale == right.scale and all(_have_equal_keys(*pair) for pair in pairs)
     return ANY in names or ("STRING" in names and (left.is_from_text or right.is_from_text))
 
 

@@ -40,13 +40,19 @@ def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
     return expression
 
 
+def as_declared_number(expression: syntax.Expression, type: SqlType, declared: SqlType) -> syntax.Expression:
+    """Convert a decimal result if its column was created with a type whose values are JSON numbers."""
+    is_other = type.name == "DECIMAL" and declared.name in ("DOUBLE", "BIGINT", "INTEGER")
+    return syntax.Cast(expression, syntax.Type(declared.name), at=expression.at) if is_other else expression
+
+
 def serialized(
     rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Parameters
 ) -> StreamExpression:
     """Return an expression that computes the value columns of the target and serializes them. None stays None."""
     computes, encode = (
         [rows.compute(column) for column in columns],
-        target.encoder(rows.semantics.keeps_zones),
+        target.encoder(keeps_zones=True),
     )
 
     def select(some: list[Any]) -> list[Any]:
@@ -130,9 +136,8 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
     decimals = frozenset(name for name, type in target.types.items() if type.name == "DECIMAL")
     if decimals and target.value_format == "JSON":
         results = _without_spellings(results, decimals)
-    records = ClassRecords(
-        results.program.cluster, target.topic, target.types, target.target_class is not None
-    )
+    keeps_keys = target.target_class is None or target.target_class.keeps_keys
+    records = ClassRecords(results.program.cluster, target.topic, target.types, keeps_keys)
     (_as_declared(results, records) if records.declarations else results).to(target.topic)
 
 

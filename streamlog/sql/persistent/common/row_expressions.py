@@ -17,6 +17,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.files.typed_columns import field_reader
@@ -25,12 +26,14 @@ from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
+from streamlog.sql.functions.comparable_forms import RAW_QUOTIENT
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import TEMPORAL, UNKNOWN, SqlType, widened
+from streamlog.sql.functions.types import ANY, TEMPORAL, UNKNOWN, SqlType, widened
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.semantics import Semantics, note_outdated
+from streamlog.sql.parsing.tree_transforms import changed
+from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.for_sql.rows import Expression, KeyNumbers, PlainRow, types_in, written_keys
 from streamlog.values.numbers import with_finite_numbers
@@ -111,9 +114,9 @@ class RowExpressions:
         expressions: ExpressionEvaluator,
         schema: RowSchema,
         parameters: Parameters,
-        semantics: Semantics,
+        key_forms: KeyForms,
     ) -> None:
-        self.semantics = semantics
+        self._key_forms = key_forms
         self._text, self._expressions, self._schema, self._parameters = text, expressions, schema, parameters
 
     def of(self, expression: syntax.Expression) -> StreamExpression:
@@ -179,7 +182,7 @@ class RowExpressions:
         """Return whether an expression can yield the marked times of `zone_marks`, whose marks a key lacks."""
         used = [self._schema.columns.get(name, UNKNOWN) for name in self._expressions.used([expression])]
         is_time = self._expressions.check(expression).type.contains(*CLOCK_TYPES)
-        return self.semantics.keeps_zones and is_time and any(type.contains(*CLOCK_TYPES) for type in used)
+        return is_time and any(type.contains(*CLOCK_TYPES) for type in used)
 
     def group_value(self, expression: syntax.Expression) -> StreamExpression:
         """Return an expression for a grouping value in the form that the group's state holds."""
@@ -190,25 +193,47 @@ class RowExpressions:
         return StreamExpression(repr(key), lambda rows: storable(with_offsets(compute(rows))))
 
     def _part_of_key(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
+        if self._key_forms.has_raw_numbers:
+            expression = changed(expression, self._raw_number)
         compute, of_key = self._storable(expression, numbers), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
-        if of_key.name != "DOUBLE" and of_key.contains("DOUBLE"):
-            if self.semantics.normalized_nested_zeros:
-                return lambda rows: _without_negative_zeros(compute(rows))
-            note_outdated("-0.0 within a key differs from 0.0")
-        if not self.semantics.normalized_number_keys or of_key.name != "DOUBLE":
+        if of_key.name != "DOUBLE" and of_key.contains("DOUBLE") and not self._key_forms.has_signed_zeros:
+            return lambda rows: _without_negative_zeros(compute(rows))
+        if of_key.name != "DOUBLE" or self._key_forms.has_raw_numbers:
             return compute
         return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
+
+    def _raw_number(self, node: syntax.Node) -> syntax.Node | None:
+        """Change a part of a key so that it has the digits which `KeyForms.has_raw_numbers` describes."""
+        if isinstance(node, syntax.Literal):
+            return replace(node, digits="")
+        if isinstance(node, syntax.Call) and node.name == "ROUND" and len(node.arguments) == 2:
+            value, places = changed(node.arguments, self._raw_number)
+            is_integer = self.are_numbers(value) and self._expressions.check(value).type.name in _PLAIN
+            return replace(
+                node, arguments=(syntax.Cast(value, syntax.Type(ANY)) if is_integer else value, places)
+            )
+        if not isinstance(node, syntax.Binary) or node.operator != "/":
+            return None
+        node = replace(
+            node, left=changed(node.left, self._raw_number), right=changed(node.right, self._raw_number)
+        )
+        is_decimal = self._expressions.check(node).type.scale is not None
+        return (
+            syntax.Call(RAW_QUOTIENT, (node.left, node.right), at=node.at, width=node.width)
+            if is_decimal
+            else node
+        )
 
     def _storable(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if type.name == "DECIMAL" and type.scale is None:
             compute = _watched(compute, numbers)
         if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
-            if self.semantics.unquoted_undeclared_keys and type.name in (*TEMPORAL, "DECIMAL"):
+            if type.name in (*TEMPORAL, "DECIMAL") and not self._key_forms.has_quotes:
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
             return lambda rows: _fitted(compute(rows), type)
-        if self.semantics.normalized_number_keys and type.name in ("DECIMAL", "DOUBLE"):
+        if type.name in ("DECIMAL", "DOUBLE") and not self._key_forms.has_raw_numbers:
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
             return lambda rows: with_finite_numbers(storable(conformed(compute(rows), widened(type))))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))

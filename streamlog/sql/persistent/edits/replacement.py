@@ -92,6 +92,7 @@ class Replacement:
     Attributes:
         changes_rows: Whether the new query could give other rows for the input that has been processed.
         rebuilds: Whether the state and the table are computed again.
+        earlier_rules: That field of the old entry.
         keeps_earlier_rows: Whether the table still has rows of an earlier query afterwards.
         notes: The effects on state that is kept.
     """
@@ -110,6 +111,7 @@ class Replacement:
         self._statement = statement
         self._decision = decision
         self._before, self._after = before, after = entries
+        self.earlier_rules = before.earlier_rules
         self.is_edited = (before.query, repr(before.parameters)) != (after.query, repr(after.parameters))
         self._check_target()
         self._old = StoredState(context, before)

@@ -16,6 +16,7 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.functions.types import ANY, BYTES, DOUBLE, TIMESTAMP, SqlType
 from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
+from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
 from streamlog.sql.persistent.common.uuid_keys import without_respelling
@@ -25,7 +26,6 @@ from streamlog.sql.persistent.nested.relations import Join, Scan, names_in, rela
 from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.stored_rows import lifetime_of
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
-from streamlog.sql.semantics import Semantics
 from streamlog.streams.for_sql.steps import LookupRule
 
 _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
@@ -54,7 +54,7 @@ def joined(
     if table is None:  # A projection of a table would need a store of its own.
         right = compact(step, right, used.intersection(right.schema.columns))
     scope = step.expressions(left.schema, right.schema)
-    equalities, mismatched = _equalities(relation.conditions, left, right, scope, step.semantics, table)
+    equalities, mismatched = _equalities(relation.conditions, left, right, scope, step.key_forms, table)
     if len(equalities) < (1 if table is None else len(right.key_columns)):
         equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
     if table is not None:
@@ -118,7 +118,7 @@ def _equalities(
     left: RowFlow,
     right: RowFlow,
     scope: ExpressionEvaluator,
-    semantics: Semantics,
+    forms: KeyForms,
     table: Scan | None,
 ) -> tuple[list[_Equality], list[_Equality]]:
     """Return the conditions whose operands can be join keys, and those whose operands need a conversion."""
@@ -132,7 +132,7 @@ def _equalities(
             other = names_in(second)
             if own and other and own <= left.schema.columns.keys() and other <= right.schema.columns.keys():
                 topic = table.side.source.name if table and other <= set(right.key_columns) else None
-                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, semantics, topic)
+                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, forms, topic)
                 (equalities if is_key else mismatched).append((condition, first, second))
     return equalities, mismatched
 

@@ -153,8 +153,6 @@ class FrameFunction(OverFunction):
         self._about = about = about.for_call(self._types, constants)
         self._of_nothing = about.of_nothing
         aggregate = about.make(col if self._computes else None, *constants)
-        if not step.semantics.exact_float_aggregates:
-            return aggregate
         if about.name in ("SUM", "AVG"):
             type = self._types[0]
             self._exact = exact_total(col, type, about.name == "AVG", type.name != "DOUBLE", False)

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of, with_counts
+from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
@@ -37,7 +38,6 @@ from streamlog.sql.persistent.nested.relations import (
     signature,
 )
 from streamlog.sql.persistent.nested.translator import QueryTranslator
-from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Fingerprint, Parameters
 from streamlog.streams.for_sql.programs import HookedStreams, Hooks, Streams
 
@@ -67,6 +67,7 @@ class NestedQuery:
         query: syntax.Query,
         side_of: Callable[[syntax.TableReference], QuerySource],
         parameters: Parameters,
+        key_forms: KeyForms,
     ) -> None:
         """Plan and validate the query. `side_of` resolves the name of a stream, table or topic.
 
@@ -74,9 +75,8 @@ class NestedQuery:
             SqlError: The query is invalid or cannot run continuously.
         """
         self.query = query = with_counts(text, query, parameters)
-        self.semantics = query.semantics
         self._step = step = StepContext(
-            text, parameters, "", query.retention_ms, query.emit == "FINAL", query.semantics
+            text, parameters, "", query.retention_ms, query.emit == "FINAL", key_forms
         )
         if step.is_final and not any(
             isinstance(part, (syntax.Window, syntax.Over)) for part in parts_of(query)
@@ -96,8 +96,6 @@ class NestedQuery:
             if self._partition_by:
                 raise step.error(query.partition_by[0], "PARTITION BY needs EXPLODE to be in a subquery")
             top = renamed(top, {name: name for name in top.columns})
-        if not self.semantics.typed_group_values:
-            _decimal_strings(top)
         self._relation = top.inputs[0]
         self.names = list(rows.shown)
         self.columns: dict[str, SqlType] = {name: top.columns[rows.names[name]] for name in self.names}
@@ -189,7 +187,7 @@ class NestedQuery:
             flow = updating(flow)
         rows = self._step.rows(flow.schema)
         parameters = self._step.parameters
-        values = dict(zip(target.order if inserts else self.names, self._values.values(), strict=True))
+        values = dict(zip(target.order, self._values.values(), strict=True))
         stream = flow.table.to_stream() if flow.is_table else flow.stream
         encodes_keys = bool(target.keys.columns) and not flow.is_table
         if encodes_keys:
@@ -203,24 +201,3 @@ class NestedQuery:
         results = stream.map(serialized(rows, selected, target, parameters), value="bytes")
         write_results(results, target, encodes_keys, sets_time=not inserts)
         return app
-
-
-def _decimal_strings(relation: Relation) -> set[str]:
-    """Return the columns that are strings without the rule `typed_group_values`, and note any computation on them."""
-    strings = {name for child in relation.inputs for name in _decimal_strings(child)}
-    if strings & names_in(
-        *(
-            expression
-            for expression in relation.expressions
-            if not isinstance(expression, (syntax.Name, syntax.Cast))
-        )
-    ):
-        note_outdated("a DECIMAL grouping value is a string in later expressions")
-    if isinstance(relation, Project):
-        return {name for name, original in relation.copies.items() if original in strings}
-    if not isinstance(relation, Group):
-        return strings
-    is_inferred = any(
-        isinstance(part, Scan) and not part.side.source.is_declared for part in relations_in(relation)
-    )
-    return {name for name in relation.keys if is_inferred and relation.columns[name].name == "DECIMAL"}

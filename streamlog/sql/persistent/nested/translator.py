@@ -343,8 +343,8 @@ class QueryTranslator:
         if not clocks:
             message = "FOR SYSTEM_TIME AS OF takes the event time of the stream before JOIN, or PROCTIME()"
             raise self._error(time, message)
-        if "processing" in clocks or not table.side.source.semantics.versioned_lookups:
-            return replace(join, wants_latest="processing" in clocks)
+        if "processing" in clocks:
+            return replace(join, wants_latest=True)
         # A pair of two streams' records has the later of their timestamps.
         has_pairs = any(
             isinstance(part, Join) and not any(part.tables) for part in relations_in(join.inputs[0])

@@ -17,11 +17,11 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error, with_null_key
+from streamlog.sql.persistent.common.outputs import as_declared_number
 from streamlog.sql.persistent.common.row_expressions import RowExpressions
 from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.common.windows import windows_of
 from streamlog.sql.persistent.simple.having import add_having
-from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column
 from streamlog.streams.for_sql.aggregates import AggregateState
 from streamlog.streams.for_sql.programs import AnyStream, AnyTable, StreamOrTable, Table
@@ -40,10 +40,14 @@ class GroupBy:
         self._plan = plan
         self._rows = rows
         self._is_by_key = is_by_key
-        self._encode = target.encoder(rows.semantics.keeps_zones)
-        by_name = dict(zip(plan.names, plan.selected, strict=True))
-        # A legacy entry selects its window bounds only once it has been migrated.
-        self._values = [by_name[name].expression for name in target.value_names if name in by_name]
+        self._encode = target.encoder(keeps_zones=True)
+        by_name = dict(zip(target.order, plan.selected, strict=True))
+        self._values = [
+            as_declared_number(
+                value := by_name[name].expression, plan.results.check(value).type, target.types[name]
+            )
+            for name in target.value_names
+        ]
         self._drops_null_keys = target.drops_null_keys
         self._used = plan.results.used(self._values)
         """The grouping values and aggregates that the result columns refer to."""
@@ -73,13 +77,10 @@ class GroupBy:
             is_table=is_table,
             is_standard=is_standard,
         )
-        keeps_null = query.is_distinct and rows.semantics.distinct_keeps_null
-        if query.is_distinct and not keeps_null and len(plan.groups) == 1:
-            note_outdated("DISTINCT omits NULL")
         key = None
         if not self._is_by_key:  # As in a join, the key is NULL if any part is, and the row is then dropped.
             by = rows.group_key(plan.groups, self._drops_null_keys and len(plan.groups) > 1)
-            key = ColumnFunction(with_null_key(by) if keeps_null else by, "group_by")
+            key = ColumnFunction(with_null_key(by) if query.is_distinct else by, "group_by")
         has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
             of,
@@ -93,10 +94,6 @@ class GroupBy:
         )
         return table.emit("final") if is_final else table
 
-    def state_of_before(self, state: list[Any]) -> AggregateState:
-        """Convert a legacy state, which starts with the grouping value. See `migration`."""
-        return self._states.from_legacy(state)
-
     # -- states to results -----------------------------------------------------------------------------------
 
     def changes(self, of: StreamOrTable) -> AnyStream:
@@ -105,7 +102,6 @@ class GroupBy:
         condition = self._plan.having
         if (
             condition is not None
-            and self._rows.semantics.having_deletes_only_results
             # A function that can give another result for an old state does not show whether that was written.
             and (is_deterministic(condition) or self._plan.query.emit == "FINAL")
         ):

@@ -163,12 +163,10 @@ class JoinPlan:
 
     def _have_equal_keys(self, pair: _Pair, number: int) -> bool:
         left, right = (self.expressions.check(operand).type for operand in pair)
-        semantics = self.sides[0].source.semantics
-        ignores_scale = not semantics.normalized_number_keys and left.name == right.name
         keys = {*self._source_keys(number), *self._composite_key(number)}
         is_lookup = self.sides[number].is_table and self._names([pair[1]]) <= keys
         table = self.sides[number].source.name if is_lookup else None
-        return ignores_scale or have_equal_keys(left, right, semantics, table)
+        return have_equal_keys(left, right, self.sides[0].key_forms, table)
 
     def _in_key_order(self, pairs: list[_Pair], number: int) -> list[_Pair]:
         """Sort the terms of an ON condition like a table's key columns, if they name each of those once."""

@@ -152,8 +152,8 @@ class JoinedSources:
 
     def _key(self, half: JoinOperand, flow: RowFlow, numbers: dict[int, KeyNumbers]) -> StreamExpression:
         """Return the expression that computes the join key of one side."""
-        semantics = self.sides[0].source.semantics
-        rows = RowExpressions(self._text, self._expressions, flow.schema, self._parameters, semantics)
+        forms = self.sides[0].key_forms
+        rows = RowExpressions(self._text, self._expressions, flow.schema, self._parameters, forms)
         return rows.key(half.by, is_of_join=True, numbers=numbers)
 
 

@@ -29,6 +29,7 @@ from streamlog.sql.persistent.common.explode import exploded, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, count_tombstones
 from streamlog.sql.persistent.common.outputs import (
+    as_declared_number,
     copied,
     encoded_key,
     for_type,
@@ -94,7 +95,6 @@ class SimpleQuery:
         Raises:
             SqlError: The query is invalid or cannot run continuously.
         """
-        self.semantics = query.semantics
         self._exploded = exploded(text, query)
         query = self._exploded.query
         plan = Plan(text, query, source.table, parameters)
@@ -269,7 +269,7 @@ class SimpleQuery:
         groups = self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
-        if self.query.is_distinct and self.semantics.distinct_keeps_null:  # A record can lack a key.
+        if self.query.is_distinct:  # A record can lack a key.
             return False
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
@@ -278,12 +278,11 @@ class SimpleQuery:
         """Return whether each value column of the target is the input's field of that name. `names` names the results."""
         source = self._source
         plan = self.plan
-        is_json = target.value_format == "JSON" and self.semantics.copies_json_values
         if not isinstance(source, SingleSource) or plan.is_grouped or self._exploded.cubes:
             return False
         by_name = {name: column.expression for name, column in zip(names, plan.selected, strict=True)}
         return (
-            (is_json or target.value_format in SCHEMA_TYPES)
+            target.value_format in ("JSON", *SCHEMA_TYPES)
             and set(target.value_names) == set(source.table.value_columns)
             and all(
                 isinstance(by_name[name], syntax.Name) and plan.rows.used([by_name[name]]) == [name]
@@ -316,7 +315,7 @@ class SimpleQuery:
             name: The name of the application.
             target: The stream or table to write to. Its columns match the result columns by position.
             inserts: Whether the target exists independently of the query, as with INSERT INTO. Its keys are
-                then built from the result columns. Otherwise the target has the query's column names, and the
+                then built from the result columns. Otherwise the
                 records already carry its key columns in their keys.
             exactly_once: Whether to process records in transactions.
             hooks: The rules and callbacks of the worker that will run the application.
@@ -334,7 +333,7 @@ class SimpleQuery:
             names = plan.rows.used(
                 [expression for expression in plan.inputs if expression is not plan.groups[0]]
             )
-        columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
+        columns = dict(zip(target.order, plan.selected, strict=True))
         keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
         has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
         encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
@@ -347,7 +346,9 @@ class SimpleQuery:
             flow = self._source.flow(app, names, keeps=plan.is_grouped)
         if self._ignores_tombstones:
             count_tombstones(flow, self._source.sides)
-        rows = RowExpressions(plan.text, plan.rows, flow.schema, self._parameters, self.semantics)
+        rows = RowExpressions(
+            plan.text, plan.rows, flow.schema, self._parameters, self._source.sides[0].key_forms
+        )
         of = flow.of
         where = None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
@@ -373,6 +374,10 @@ class SimpleQuery:
         if keyed:
             stream = batches(stream, with_tombstones, flow.schema.type, is_by_row=True)
         values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
+        if not inserts:
+            types = dict(zip(target.order, self.columns.values(), strict=True))
+            pairs = zip(values, target.value_names, strict=True)
+            values = [as_declared_number(value, types[name], target.types[name]) for value, name in pairs]
         selected = self._selected(rows, values, target)
         if self.copies_values(target, list(columns)):
             stream = batches(stream, copied(selected, target), "bytes", is_by_row=True)
@@ -392,7 +397,7 @@ class SimpleQuery:
         if not self._exploded.cubes:
             return serialized(rows, columns, target, self._parameters)
         computes = [rows.compute(column) for column in columns]
-        encode = target.encoder(self.semantics.keeps_zones)
+        encode = target.encoder(keeps_zones=True)
 
         def explode(some: list[Any]) -> list[Any]:
             """Return a list of results for each input row."""

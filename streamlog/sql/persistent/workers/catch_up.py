@@ -38,7 +38,6 @@ from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.persistent.workers.view_versions import check_view_versions
-from streamlog.sql.semantics import SEMANTICS
 from streamlog.streams.for_sql.running import Committed, Writers
 
 if TYPE_CHECKING:
@@ -108,8 +107,6 @@ class CatchUp:
         self._chains = chains
         self._group = group
         self._planner = planner
-        self._outdated: dict[str, tuple[int, list[str]]] = {}
-        """For each query, a revision and the effects of the outdated rules that it has."""
         self._confirmed: dict[str, _Confirmed] = {}
 
     def __call__(self, entries: Iterable[CatalogueEntry]) -> None:
@@ -131,7 +128,6 @@ class CatchUp:
             done.add(entry.name)
             self._check_clock(entry)
             self._check_lookups(entry)
-            self._check_rules(entry)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
@@ -203,25 +199,6 @@ class CatchUp:
                 f"find an older row or none. To match the latest rows, create a table that joins (SELECT * FROM {name})"
             )
             warn([ResultWarning(message, 0)])
-
-    def _check_rules(self, entry: CatalogueEntry) -> None:
-        """Warn if a query keeps rules of an earlier release that can make its result wrong."""
-        if entry.semantics == SEMANTICS:
-            return
-        name = entry.name
-        revision = self.catalogue.revision(entry.name)
-        if name not in self._outdated or self._outdated[name][0] != revision:
-            self._outdated[name] = revision, self._planner.outdated_rules(entry)
-        target = entry.target(self.catalogue.find)
-        if target is not None and (effects := self._outdated[name][1]):
-            drop = f"DROP {target.declared.kind} {target.name} DELETE TOPIC"
-            advice = (
-                f"{drop} and create it" if entry.into is None else f"TERMINATE it, {drop} and create both"
-            )
-            message = (
-                f"query {name} keeps the rules of the earlier release that created it: {'; '.join(effects)}"
-            )
-            warn([ResultWarning(f"{message}. To recompute it from its input, {advice} again", 0)])
 
     def _check_chain(self, entry: CatalogueEntry, done: set[str]) -> _Chain:
         """Read the progress of the queries upstream, and warn of stopped ones that hold results back.

@@ -255,7 +255,7 @@ def _described(
             source = _Source(spelled(node.name, topics) or node.name, None, None)
         else:
             known = found.declared
-            source = _Source(known.topic, known, event_time_of(known, query, entry.semantics))
+            source = _Source(known.topic, known, event_time_of(known, query, entry.key_forms))
         if source.declared is not None and source.declared.kind == "TABLE":
             tables[node.name] = source.topic
         streams += source.declared is None or source.declared.kind != "TABLE"

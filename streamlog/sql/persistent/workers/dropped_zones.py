@@ -30,7 +30,7 @@ _CHAIN_REMEDY: Final = (
 
 
 class DroppedZones:
-    """A check of the first record in each batch. Computed keys have no zones, nor have the values of old queries."""
+    """A check of the first record in each batch. Computed keys have no zones."""
 
     def __init__(self, context: Context, entry: CatalogueEntry) -> None:
         self._context = context
@@ -44,13 +44,11 @@ class DroppedZones:
         query = query_of(entry)
         selected = zip(query.select, context.planner.query(entry).columns.values(), strict=False)
         times = _names_in(tuple(item for item, type in selected if type.contains("TIMESTAMP")))
-        if entry.semantics.keeps_zones:
-            self._untraced = _before_aliases(query, times, depth=1)
-            has_time_keys = any(
-                declaration.key and declaration.key.shape.contains("timestamp")
-                for declaration in declarations
-            )
-            times = self._names_in_keys(query) if has_time_keys else []
+        self._untraced = _before_aliases(query, times, depth=1)
+        has_time_keys = any(
+            declaration.key and declaration.key.shape.contains("timestamp") for declaration in declarations
+        )
+        times = self._names_in_keys(query) if has_time_keys else []
         self._watched = [(source, names) for _, source, names in self._inputs(entry, times)]
 
     def _names_in_keys(self, query: syntax.Query) -> list[str]:
@@ -103,15 +101,12 @@ class DroppedZones:
         for source, names in self._watched:
             if source.name == columns.topic and columns.values and _has_zones(source, columns, names):
                 self._watched = []
-                part, remedy = (
-                    ("keys", _KEY_REMEDY) if self._entry.semantics.keeps_zones else ("values", None)
-                )
                 self._warn(
-                    f"the times of {columns.topic!r} lose their zones in the {part} that it writes", remedy
+                    f"the times of {columns.topic!r} lose their zones in the keys that it writes", _KEY_REMEDY
                 )
                 return
 
-    def _warn(self, message: str, remedy: str | None) -> None:
+    def _warn(self, message: str, remedy: str) -> None:
         pitfalls.warn("query-drops-zones", f"query {self._entry.name}", message, count=0, remedy=remedy)
 
 

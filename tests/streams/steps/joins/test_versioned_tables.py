@@ -6,11 +6,10 @@ import pytest
 
 from streamlog import Streams, col
 from streamlog.errors import ConfigError
-from streamlog.sql.semantics import VERSION_10
 from streamlog.streams.steps.joins import table_history
 from streamlog.testing import TopologyDriver
 from tests.streams.pricing import AS_OF, KEY_TYPES, Pricing
-from tests.streams.scenes import DAY, HOUR, START, latest, send, warned
+from tests.streams.scenes import DAY, HOUR, START, warned
 from tests.support.backend_kinds import cluster_of_kind
 
 WEEK = {"min_compaction_lag_ms": "7d"}
@@ -109,17 +108,14 @@ def test_processing_time_gets_the_newer_row(cluster, time):
     assert not warned()
 
 
-@pytest.mark.parametrize("route", ["python", "sql", "sql_nested", "sql_stored"])
+@pytest.mark.parametrize("route", ["python", "sql", "sql_nested"])
 def test_other_lookups_get_the_newer_row(cluster, route):
     pricing = Pricing(cluster, **WEEK)
     pricing.price(0, 0, 40)
     pricing.price(0, 4, 50)
-    pricing.run(route, versioned=route == "sql_stored")
-    if route == "sql_stored":
-        entry = latest(cluster, "_sql")["PAID"] | {"semantics": VERSION_10.version}
-        send(cluster, "_sql", [("PAID", entry)])
+    pricing.run(route, versioned=False)
     pricing.pickup(0, 2)
-    assert pricing.run(route, versioned=route == "sql_stored") == [50]
+    assert pricing.run(route, versioned=False) == [50]
     assert list(warned()) == ["rows-newer-than-events"]
 
 

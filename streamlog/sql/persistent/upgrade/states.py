@@ -1,0 +1,134 @@
+"""Convert the states of a GROUP BY that earlier versions of the rules have stored.
+
+    Change                                 Earlier state      Current state
+    a time that can have a zone is stored  2                  [2,"2026-01-05T10:00:00"]
+    a grouping value is read from the key  ["/cart",2]        2
+    a duration is ordered by its length    ["PT9S",1]         ["p50000009 str PT9S",1]
+    a sum with a literal is exact          [11.25,1]          ["11.25",1]
+
+The aggregates of a query keep their names, so the recorded signature shows where each part of a state was.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from streamlog.sql import syntax
+from streamlog.sql.functions import comparable_forms as forms
+from streamlog.sql.functions.identity import storable
+from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate
+from streamlog.sql.persistent.common.group_states import GroupAggregates
+from streamlog.sql.typedefs import SqlValue
+from streamlog.streams.for_sql.aggregates import Aggregates, AggregateState
+
+_PART: Final = re.compile(r", (?:(a\d+|g0|group\d*|n)=)([\w ]+)\(")
+"""The name and the function of an aggregate in a signature."""
+_FORMS: Final = (forms.WITH_ORDER, forms.AS_NUMBER, forms.DURATION_ORDER, forms.DECIMAL_ORDER)
+"""The functions that give an argument a comparable form."""
+
+
+class StateConverter:
+    """The conversion of one store's states and partials.
+
+    Attributes:
+        is_possible: False if a state lacks something that only the rows of its group have.
+        may_change_values: Whether states can need a conversion although the signature is the same.
+    """
+
+    def __init__(self, aggregates: Aggregates, signature: str) -> None:
+        """Compare the aggregates with the last step of their recorded signature."""
+        assert isinstance(aggregates, GroupAggregates)
+        self._aggregates, self._groups = aggregates, aggregates.groups
+        names = self._groups.names
+        functions = {
+            "group" if name == "g0" else name: function for name, function in _PART.findall(signature)
+        }
+        self._old_names = list(functions)
+        """Empty if the state was a single count."""
+        self._counter = names[self._groups.counter]
+        self._parts = dict(zip(names, aggregates.parts, strict=True))
+        self._replaced = {
+            name
+            for name, part in self._parts.items()
+            if name.startswith("a") and functions.get(name, part.name) != part.name
+        }
+        """The aggregates that now have another kind of state, such as the exact sums of a table."""
+        self._forms = {
+            name: convert
+            for name, call in zip(names, self._groups.calls, strict=False)
+            if (convert := _comparable(call.arguments, self._parts[name].holds == 2))
+        }
+        self._exact = [
+            name
+            for name, call in zip(names, self._groups.calls, strict=False)
+            if call.about.name in ("SUM", "AVG") and isinstance(self._parts[name], TypedAggregate)
+        ]
+        """The sums of decimals, which were floats if they had a literal."""
+        self.may_change_values = bool(self._exact)
+        self.is_possible = not self._replaced and not (aggregates.is_table and self._forms)
+
+    def converted(self, key: bytes, state: AggregateState) -> AggregateState:
+        """Return the current form of a group's state or partial."""
+        parts = self._by_name(key, state)
+        for name, convert in self._forms.items():
+            if parts[name] is not None:
+                parts[name] = convert(parts[name])
+                if self._parts[name].holds == 2:  # such as TOPK, whose values are sorted
+                    parts[name] = self._parts[name].gather(parts[name])
+        for name in self._exact:
+            parts[name] = _without_floats(parts[name])
+        return self._state(parts)
+
+    def emptied(self, key: bytes, state: AggregateState) -> AggregateState:
+        """Return the current form of a state if its group has no rows, or else None."""
+        parts = self._by_name(key, state)
+        if parts[self._counter] != 0:
+            return None
+        for name in self._replaced:
+            parts[name] = None if parts[name] is None else self._parts[name].gather([])
+        return self._state(parts)
+
+    def _by_name(self, key: bytes, state: AggregateState) -> dict[str, Any]:
+        old = dict(zip(self._old_names, state, strict=True)) if self._old_names else {self._counter: state}
+        old.setdefault(self._counter, 1)  # This only marks the group of a stream as present.
+        missing = {name: column for column, name in self._groups.stored.items() if name not in old}
+        if missing:
+            from_key = self._groups.grouping_values(key)
+            old |= {name: storable(from_key[column])[0] for name, column in missing.items()}
+        return {name: old.get(name) for name in self._parts}
+
+    def _state(self, parts: dict[str, Any]) -> AggregateState:
+        return parts[self._counter] if self._aggregates.is_single else list(parts.values())
+
+
+def _without_floats(state: AggregateState) -> AggregateState:
+    if isinstance(state, (list, tuple)):
+        return list(map(_without_floats, state))
+    return repr(state) if isinstance(state, float) else state
+
+
+def _comparable(arguments: Sequence[syntax.Expression], is_list: bool) -> Callable[[Any], Any] | None:
+    """Return the function that gives a state the forms of an aggregate's arguments, if they have any."""
+    converts = list(map(_form, arguments))
+    if not any(converts):
+        return None
+
+    def of_row(row: Any) -> Any:
+        values = row if len(converts) > 1 else [row]
+        found = [
+            value if convert is None else convert(value)
+            for convert, value in zip(converts, values, strict=True)
+        ]
+        return found if len(converts) > 1 else found[0]
+
+    return (lambda rows: list(map(of_row, rows))) if is_list else of_row
+
+
+def _form(argument: syntax.Expression) -> Callable[[SqlValue], SqlValue] | None:
+    if isinstance(argument, syntax.MakeStruct):
+        convert = _form(dict(argument.fields).get(forms.SORT_FIELD, syntax.Literal(None)))
+        return convert and (lambda row: row | {forms.SORT_FIELD: convert(row[forms.SORT_FIELD])})
+    is_form = isinstance(argument, syntax.Call) and argument.name in _FORMS
+    return forms.INTERNAL[argument.name][0] if is_form and isinstance(argument, syntax.Call) else None
