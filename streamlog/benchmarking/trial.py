@@ -167,7 +167,7 @@ class Trials:
             )
         if pipeline.output is not None:
             cluster.create_topic(pipeline.output, exist_ok=True)
-        for name, (key, value, is_table) in pipeline.declared.items():
+        for name, (key, value, is_table, _) in pipeline.declared.items():
             pipeline.handles[name] = cluster.declare_topic(name, key=key, value=value, table=is_table)
 
     def _unread_setup(self) -> str | None:

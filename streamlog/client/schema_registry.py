@@ -320,7 +320,7 @@ class SchemaRegistry(Protocol):
             port: The port to listen on, or 0 for a free one.
             users: The password of each user. If given, clients must use HTTP Basic authentication, so an
                 empty mapping admits no one.
-            insecure: Allow other machines to connect.
+            insecure: Allow other machines to connect and, without `users`, local users who may not open the directory.
 
         Returns:
             The server, which is a context manager. Clients connect to its `url`.

@@ -13,7 +13,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from streamlog.client.services.internals import admin_of, before_closing, runtime_of
+from streamlog.client.services.internals import admin_of, backend_of, before_closing, runtime_of
+from streamlog.cluster.remote_clients.local_users import LocalUsers
 from streamlog.errors import ListenerError, ReadOnlyError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.schemas import SchemaRegistryError
 from streamlog.runtime import ERROR, Logger
@@ -47,9 +48,10 @@ def serve(
         accepts = Users(
             users, runtime_of(registry.cluster).random, lambda: admin_of(registry.cluster).scram_credentials()
         ).accepts
+    admits = None if insecure or users is not None else _check_of_local_users(registry, host)
     registry.subjects()  # fail now if the cluster is closed
     server = HttpServer(
-        Application(registry, accepts, is_loopback(host)),
+        Application(registry, accepts, is_loopback(host), admits),
         host,
         port,
         feature="the schema registry's server",
@@ -60,15 +62,25 @@ def serve(
     return server
 
 
+def _check_of_local_users(registry: EmbeddedRegistry, host: str) -> Callable[[Mapping[str, Any]], bool]:
+    users = LocalUsers(backend_of(registry.cluster).directory.location, "the schema registry")
+    own_host = "127.0.0.1" if host.lower() == "localhost" else host
+    return lambda environ: users.admits(
+        (own_host, int(environ["SERVER_PORT"])), (environ["REMOTE_ADDR"], int(environ["REMOTE_PORT"]))
+    )
+
+
 class Application:
-    """The WSGI application. `accepts` checks a user's password, or is None if anyone may connect."""
+    """The WSGI application. `accepts` checks a user's password, and `admits` a request's connection."""
 
     def __init__(
         self,
         registry: EmbeddedRegistry,
         accepts: Callable[[str, str], bool] | None,
         is_on_loopback: bool = True,
+        admits: Callable[[Mapping[str, Any]], bool] | None = None,
     ) -> None:
+        self._admits = admits
         self._registry, self._accepts, self._is_on_loopback = registry, accepts, is_on_loopback
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> list[bytes]:
@@ -94,6 +106,10 @@ class Application:
         return [body]
 
     def _result(self, environ: dict[str, Any]) -> Any:
+        if self._admits is not None and not self._admits(environ):
+            raise SchemaRegistryError(
+                "this schema registry serves only the users of its directory", error_code=403
+            )
         if self._is_on_loopback and (problem := foreign_request_problem(environ)):
             raise SchemaRegistryError(f"this schema registry {problem}", error_code=400)
         if self._accepts is not None and not self._accepts(

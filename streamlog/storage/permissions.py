@@ -39,6 +39,16 @@ def is_for_group(directory: str, group: str | None = None) -> bool:
     return group_id is not None and (group is None or id_of_group(group) == group_id)
 
 
+def may_open(directory: str, user_id: int) -> bool:
+    """Return whether a user is root, this process's user, the directory's owner or a member of its group."""
+    if user_id in (0, platform.user_id()):
+        return True
+    try:
+        return _owning_entry(directory).st_uid == user_id or _group_of(directory) in unix.groups_of(user_id)
+    except OSError:
+        return False
+
+
 def share_with_group(directory: str, group_id: int, folders: Iterable[str]) -> None:
     """Give a group access to a cluster directory. Raises StorageError.
 

@@ -104,6 +104,11 @@ def _add_security(parser: argparse.ArgumentParser) -> None:
         help="a user who is exempt from ACLs (may be repeated)",
     )
     security.add_argument(
+        "--allow-everyone-if-no-acl-found",
+        action="store_true",
+        help="with --super-user, still open the resources that have no ACL to all users",
+    )
+    security.add_argument(
         "--certificate", metavar="FILE", help="the server certificate in PEM format; enables TLS"
     )
     security.add_argument(
@@ -117,7 +122,7 @@ def _add_security(parser: argparse.ArgumentParser) -> None:
     security.add_argument(
         "--insecure",
         action="store_true",
-        help="allow other machines to connect without authentication or with clear-text passwords",
+        help="allow other users and machines to connect without authentication or with clear-text passwords",
     )
 
 
@@ -150,6 +155,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         and given.get("auto.create.topics.enable", "true") == "true",
         "users": read_users(arguments.users) if arguments.users else {},
         "super_users": arguments.super_user,
+        "allow_everyone_if_no_acl_found": arguments.allow_everyone_if_no_acl_found or None,
         "certificate": arguments.certificate,
         "key": arguments.key,
         "client_ca": arguments.client_ca,

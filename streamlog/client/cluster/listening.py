@@ -32,7 +32,7 @@ class ListenerMixin(ClusterClients):
 
         Args:
             host: The address to listen on. An address that other machines can reach requires `users`,
-                `client_ca` or `insecure=True`.
+                `client_ca` or `insecure=True`. Without those, Linux admits only the users who may open the directory.
             port: The port of the first broker. The other brokers use the following ports. With 0, free ports
                 are chosen.
             **options: Listener options, such as `auto_create_topics` (true as in Kafka, unless `open` was

@@ -35,8 +35,8 @@ def cluster_retention(source: Cluster, overrides: Mapping[str, Mapping[str, str]
             inherited |= inherited_retention(source.topic(name).config, own)
             unknown &= own.keys()
     inherited.pop(RETENTION, None)
-    name = next((name for name, own in overrides.items() if RETENTION not in own), None)
-    if name is not None and not _has_default_retention(source, config := source.topic(name).config):
+    heir = next((name for name, own in overrides.items() if RETENTION not in own), None)
+    if heir is not None and not _has_default_retention(source, config := source.topic(heir).config):
         inherited[RETENTION] = config[RETENTION]
     return inherited
 

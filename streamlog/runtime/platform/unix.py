@@ -29,6 +29,17 @@ def group_id(name: str) -> int:
     return grp.getgrnam(name).gr_gid
 
 
+def groups_of(user_id: int) -> list[int]:
+    """Return the ids of a user's groups, or none if the system does not know the user."""
+    import pwd
+
+    try:
+        user = pwd.getpwuid(user_id)
+    except KeyError:
+        return []
+    return os.getgrouplist(user.pw_name, user.pw_gid)
+
+
 def lock_bytes_for_file(descriptor: int, kind: int, start: int, length: int = 1) -> bool:
     """Try to set a lock that belongs to this open file, so that closing another does not end it. Linux only."""
     try:

@@ -1,11 +1,12 @@
 """The security settings of a listener: TLS, authentication and authorization.
 
     host                 requirement                  reason
-    loopback             none                         other machines cannot reach it
+    loopback             `users`, `client_ca`, or a   other machines cannot reach it, but other users can
+                         user of the directory
     other                `users` or `client_ca`       otherwise anyone could connect (ListenerError)
     other, without TLS   SCRAM; PLAIN is not offered  PLAIN would send passwords in clear text
 
-`insecure=True` lifts both requirements. ACLs apply if the listener has users or requires client certificates.
+`insecure=True` lifts all three requirements. ACLs apply if the listener has users or requires client certificates.
 Otherwise all clients are anonymous and no ACLs are checked.
 """
 
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.cluster.remote_clients.local_users import LocalUsers
 from streamlog.errors import ConfigError, ListenerError
 
 if TYPE_CHECKING:
@@ -50,12 +52,12 @@ class SecurityOptions(msgspec.Struct, frozen=True, kw_only=True):
     """A PEM file with the CA that signs client certificates. Setting it makes them mandatory."""
     super_users: list[str] = []
     """The users that are exempt from ACLs (Kafka's `super.users`)."""
-    allow_everyone_if_no_acl_found: bool = True
-    """Whether resources without ACLs are open to all users (Kafka's `allow.everyone.if.no.acl.found`)."""
+    allow_everyone_if_no_acl_found: bool | None = None
+    """Whether resources without ACLs are open to all users. By default, they are unless there are `super_users`."""
     authentication_timeout_ms: int = 10_000
     """The time that a client has to complete the TLS handshake and authentication."""
     insecure: bool = False
-    """Whether to allow unauthenticated access and clear-text passwords on a non-loopback address."""
+    """Whether to allow unauthenticated access by any user or machine, and clear-text passwords on any address."""
 
     def __repr__(self) -> str:
         shown = (
@@ -79,6 +81,7 @@ class Security:
         self.users: Users | None = None
         self.authorizer: Authorizer | None = None
         self._would_expose_passwords = False
+        self._local_users: LocalUsers | None = None
         self._random = cluster.runtime.random
         is_loopback = is_loopback_host(host)
         if not (is_loopback or options.users or options.client_ca or options.insecure):
@@ -106,7 +109,13 @@ class Security:
             super_users = [
                 name if name.startswith("User:") else f"User:{name}" for name in options.super_users
             ]
-            self.authorizer = authorizer_of(cluster, super_users, options.allow_everyone_if_no_acl_found)
+            # Without a super user, no client could create the first ACL.
+            allows = options.allow_everyone_if_no_acl_found
+            self.authorizer = authorizer_of(
+                cluster, super_users, not super_users if allows is None else allows
+            )
+        elif not options.insecure:
+            self._local_users = LocalUsers(cluster.directory.location, "the listener")
 
     def __repr__(self) -> str:
         return f"Security({self.users!r}, {'TLS' if self._tls else 'plain'}, {self.authorizer!r})"
@@ -121,6 +130,10 @@ class Security:
     def requires_handshake(self) -> bool:
         """Whether clients must complete a TLS handshake or authenticate before they are served."""
         return self._tls is not None or self.users is not None
+
+    def admits(self, sock: socket.socket, address: tuple[Any, ...]) -> bool:
+        """Return whether a client that has just connected from `address` may continue."""
+        return self._local_users is None or self._local_users.admits(sock.getsockname(), address)
 
     def wrap(self, sock: socket.socket) -> socket.socket:
         """Wrap a socket in TLS if a certificate is configured. This does not block."""

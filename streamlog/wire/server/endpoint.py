@@ -133,7 +133,9 @@ class Endpoint:
                 self.listener.reactor.unwatch(self._socket)
                 self.listener.reactor.later(ACCEPT_RETRY_MS, self.open)
                 return
-            if self.broker() is None or not self.listener.may_connect(sock.fileno()):
+            if self.broker() is None or not (
+                security.admits(sock, address) and self.listener.may_connect(sock.fileno())
+            ):
                 sock.close()
                 continue
             sock.setblocking(False)

@@ -87,6 +87,14 @@ def test_non_loopback_host_requires_a_private_users_file(tmp_path: Path) -> None
     assert "chmod 600" in served("--host", "0.0.0.0", "--users", str(users))
 
 
+@pytest.mark.parametrize(("flags", "expected"), [((), None), (("--allow-everyone-if-no-acl-found",), True)])
+def test_flag_opens_the_resources_without_an_acl(cli, monkeypatch, flags, expected):
+    given = {}
+    monkeypatch.setattr("streamlog.cli.commands.serve._serve", lambda *arguments: given.update(arguments[2]))
+    cli("serve", "--port", "0", "--super-user", "admin", *flags)
+    assert given["allow_everyone_if_no_acl_found"] is expected
+
+
 def test_two_different_directories_are_rejected(cli: Any, tmp_path: Path) -> None:
     cli("serve", str(tmp_path / "one"), "--dir", str(tmp_path / "other")).failed(
         2, "the directory was given twice"

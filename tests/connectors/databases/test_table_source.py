@@ -122,6 +122,7 @@ def test_missing_table_and_taken_topic_are_rejected(cluster, url):
 
 @pytest.mark.parametrize("config", [{}, {"retention_ms": 10**9}, {"cleanup_policy": "compact"}])
 def test_only_default_retention_is_reported(cluster, url, caplog, config):
+    cluster.alter_config({"log.retention.ms": "7d"})
     cluster.create_topic("t", **config)
     run(url, "CREATE TABLE t (n INT PRIMARY KEY)")
     load(cluster, url)

@@ -6,7 +6,7 @@ import pytest
 
 import streamlog
 from tests.wire.handlers.authenticating import authenticate
-from tests.wire.wire_client import WireClient
+from tests.wire.wire_client import WireClient, batch, produce
 
 USERS = {"alice": "secret"}
 ANY = {"resource_type_filter": 1, "resource_name_filter": None, "pattern_type_filter": 1, "principal_filter": None,
@@ -51,10 +51,31 @@ def test_acl_requests_fail_with_security_disabled_without_users(client: WireClie
     assert client.call("DeleteAcls", 3, filters=[ANY])["filter_results"][0]["error_code"] == 54
 
 
+@pytest.mark.parametrize(
+    ("options", "is_allowed"),
+    [
+        ({}, True),
+        ({"super_users": ["admin"]}, False),
+        ({"super_users": ["admin"], "allow_everyone_if_no_acl_found": True}, True),
+        ({"allow_everyone_if_no_acl_found": False}, False),
+    ],
+)
+def test_super_users_close_the_resources_without_an_acl(cluster, options, is_allowed):
+    with cluster.listen(users=USERS, **options) as listener, WireClient(listener.bootstrap_servers) as client:
+        client.call("SaslHandshake", 1, mechanism="PLAIN")
+        assert client.call("SaslAuthenticate", 1, auth_bytes=b"\0alice\0secret")["error_code"] == 0
+        assert (produce(client, "orders", batch(b"a"))["error_code"] == 0) == is_allowed
+        assert (
+            client.call("CreateAcls", 3, creations=[acl("a")])["results"][0]["error_code"] == 0
+        ) == is_allowed
+
+
 def test_confluent_kafka_manages_acls(cluster: streamlog.Cluster) -> None:
     kafka = pytest.importorskip("confluent_kafka")
     admin = pytest.importorskip("confluent_kafka.admin")
-    with cluster.listen(users={**USERS, "bob": "other"}, super_users=["alice"]) as listener:
+    with cluster.listen(
+        users={**USERS, "bob": "other"}, super_users=["alice"], allow_everyone_if_no_acl_found=True
+    ) as listener:
 
         def options(user: str, password: str) -> dict[str, object]:
             return {
