@@ -16,7 +16,7 @@ Source: PostgreSQL's "Logical Replication Message Formats", protocol version 1.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
@@ -60,6 +60,15 @@ class Relation(msgspec.Struct, frozen=True):
     topic: str = ""
     """The destination topic, if each table has its own."""
     type_headers: Headers = ()
+    excluded: tuple[str, ...] = ()
+    """The columns that records omit."""
+
+    def row_of(self, values: Iterable[Any]) -> dict[str, Any]:
+        """Return the fields of a record, given the values of all columns."""
+        row = dict(zip(self.columns, values, strict=True))
+        for column in self.excluded:
+            del row[column]
+        return row
 
     @property
     def as_written(self) -> str:
@@ -281,7 +290,7 @@ class Changes:
 
     def _add(self, relation: Relation, operation: bytes, fields: Values, unchanged: list[int]) -> None:
         values = self._rows.values(relation, fields)
-        row = dict(zip(relation.columns, values, strict=True))
+        row = relation.row_of(values)
         if unchanged:
             self._mark_incomplete(relation, row, unchanged)
         self._put(relation, operation, key_of(relation, values), msgspec.json.encode(row))
@@ -289,13 +298,13 @@ class Changes:
     def _remove(self, relation: Relation, values: tuple[Any, ...]) -> None:
         if relation.is_key_deferrable:  # another row may have taken the key already
             others = [index for index in range(len(values)) if index not in relation.keys]
-            self._mark_incomplete(relation, dict(zip(relation.columns, values, strict=True)), others)
+            self._mark_incomplete(relation, relation.row_of(values), others)
         self._put(relation, DELETED, key_of(relation, values), None)
 
     def _mark_incomplete(self, relation: Relation, row: dict[str, Any], indexes: list[int]) -> None:
         """Note that the next record needs these columns from the table."""
         assert self.transaction is not None
-        missing = tuple(relation.columns[index] for index in indexes)
+        missing = tuple(relation.columns[index] for index in indexes if relation.columns[index] in row)
         self.incomplete.append(Incomplete(len(self.records), self.transaction.id, relation, row, missing))
 
     def _put(self, relation: Relation, operation: bytes, key: bytes | None, value: bytes | None) -> None:

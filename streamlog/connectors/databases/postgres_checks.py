@@ -199,7 +199,7 @@ def column_changes(
     oids, is_rewritten = [part.oid for part in table.parts], layout(table)["file"] != before["file"]
     for number, name in table.columns_by_number.items():
         old = before["columns"].get(number)
-        if old == name or name in completed:
+        if old == name or name in completed or name in table.relation.excluded:
             continue
         if not (old or connection.execute(_FILLED, [oids, name, is_rewritten]).fetchall()):
             continue

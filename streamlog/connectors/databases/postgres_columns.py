@@ -18,7 +18,6 @@ from streamlog.connectors.databases.postgres_snapshot import Position
 from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import declared_type, is_portable, learn
 from streamlog.connectors.running.destination import Destination
-from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.files.source_tables import SourceColumn, SourceTable
 
 _COLUMNS: Final = """
@@ -34,13 +33,10 @@ FROM pg_attribute a WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDE
 class CapturedColumns:
     """The columns of one connector's tables."""
 
-    def __init__(
-        self, connection: Any, catalog: Catalog, destination: Destination | None, excluded: ExcludedColumns
-    ) -> None:
+    def __init__(self, connection: Any, catalog: Catalog, destination: Destination | None) -> None:
         self._connection = connection
         self._catalog = catalog
         self._destination = destination
-        self._excluded = excluded
 
     def are_visible(self, relation: Relation) -> bool:
         """Return whether the catalog has all the columns of a definition from the log."""
@@ -84,12 +80,13 @@ class CapturedColumns:
         membership = self._catalog.membership(relation.oid, relation.schema, relation.name)
         published = membership.columns if membership else None
         earlier = {column.name: column for column in before.columns}
+        excluded = self._catalog.exclusions.current(relation.oid, relation.name)
         columns = []
         for number, name, type_oid, modifier, is_generated, missing in rows:
             is_logged = (published is None or name in published) and (
                 not is_generated or name in relation.columns
             )
-            if not is_logged or self._excluded.matches(name, relation.name):
+            if not is_logged or name in excluded:
                 continue
             kind = declared_type(self._connection, type_oid, modifier)
             # Earlier rows have the value of a renamed column under its old name, and may have that of a dropped

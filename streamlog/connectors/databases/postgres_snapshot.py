@@ -182,7 +182,7 @@ def _scan(
     with connection.cursor() as cursor, cursor.copy(statement) as copy:
         copy.set_types(["text", *relation.types])
         for ctid, *values in copy.rows():
-            value = msgspec.json.encode(dict(zip(relation.columns, values, strict=True)))
+            value = msgspec.json.encode(relation.row_of(values))
             size_bytes += len(value)
             records.append(
                 Record(topic=relation.topic, key=key_of(relation, values), value=value, headers=headers)

@@ -28,8 +28,9 @@ from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.postgres_changes import TABLE, Changes, Relation, TextRowDecoder
+from streamlog.connectors.databases.postgres_changes import Changes, Relation, TextRowDecoder
 from streamlog.connectors.databases.postgres_columns import CapturedColumns
+from streamlog.connectors.databases.postgres_exclusions import FIELD, Exclusions
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
 from streamlog.connectors.databases.postgres_rows import complete, wait_until_visible
@@ -52,7 +53,6 @@ from streamlog.connectors.running.row_descriptions import described_rows
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import types_of
-from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
@@ -220,40 +220,45 @@ class PostgresSource(Source):
 
     def __call__(self, position: Position | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        with closing(self._batches(position)) as batches:
-            for records, reached in batches:
-                yield list(map(self._without_excluded, records)) if self._excluded else records, reached
-
-    def _without_excluded(self, record: Record) -> Record:
-        return self._excluded.removed_from(record, (dict(record.headers)[TABLE] or b"").decode())
+        with self._database.errors(), self._connected() as connection:
+            checks.check_server(connection)
+            cluster = self.destination.cluster if self.destination else None
+            exclusions = Exclusions(self._excluded, connection, cluster, position or {})
+            with closing(self._batches(connection, exclusions, position)) as batches:
+                for records, reached in batches:
+                    yield records, {**reached, FIELD: exclusions.stored} if exclusions.stored else reached
 
     def _check_excluded(self, catalog: Catalog) -> None:
         relations = [table.relation for table in catalog.tables()]
-        self._excluded.check_found((relation.name, relation.columns) for relation in relations)
-        for relation in relations:
-            self._excluded.check_needed((relation.columns[index] for index in relation.keys), relation.name)
+        self._excluded.check_found(
+            (
+                relation.name,
+                [*relation.columns, *catalog.exclusions.current(relation.oid, relation.name).values()],
+            )
+            for relation in relations
+        )
 
-    def _batches(self, position: Position | None) -> Generator[Batch]:
-        with self._database.errors(), self._connected() as connection:
-            checks.check_server(connection)
-            catalog = self._catalog(connection, self._names, position)
-            if self._excluded:
-                self._check_excluded(catalog)
-            if position is None:
-                position = self._begin(connection, catalog)
-            else:
-                names = self._captured_names(catalog, position)
-                added = [name for name in self._names if name not in names]
-                catalog = self._catalog(connection, names, position)
-                position = self._resume(connection, catalog, position)
-                if added:
-                    end = _select_lsn(connection, "SELECT pg_current_wal_flush_lsn()::text")
-                    position = yield from self._copy(connection, catalog, position, end)
-                    if len(names) == 1:
-                        position = {**position, "only_table": position["tables"][0]}
-                    catalog = self._catalog(connection, [*names, *added], position)
-                    position = self._add_tables(connection, catalog, position)
-            yield from self._copy(connection, catalog, position)
+    def _batches(
+        self, connection: Any, exclusions: Exclusions, position: Position | None
+    ) -> Generator[Batch]:
+        catalog = self._catalog(connection, exclusions, self._names, position)
+        if self._excluded:
+            self._check_excluded(catalog)
+        if position is None:
+            position = self._begin(connection, catalog)
+        else:
+            names = self._captured_names(catalog, position)
+            added = [name for name in self._names if name not in names]
+            catalog = self._catalog(connection, exclusions, names, position)
+            position = self._resume(connection, catalog, position)
+            if added:
+                end = _select_lsn(connection, "SELECT pg_current_wal_flush_lsn()::text")
+                position = yield from self._copy(connection, catalog, position, end)
+                if len(names) == 1:
+                    position = {**position, "only_table": position["tables"][0]}
+                catalog = self._catalog(connection, exclusions, [*names, *added], position)
+                position = self._add_tables(connection, catalog, position)
+        yield from self._copy(connection, catalog, position)
 
     def _copy(
         self, connection: Any, catalog: Catalog, position: Position, end: int | None = None
@@ -289,7 +294,7 @@ class PostgresSource(Source):
         self.destination.describe(topic, rows)
 
     def _columns(self, connection: Any, catalog: Catalog) -> CapturedColumns:
-        return CapturedColumns(connection, catalog, self.destination, self._excluded)
+        return CapturedColumns(connection, catalog, self.destination)
 
     # -- connections -----------------------------------------------------------------------------------------
 
@@ -317,8 +322,10 @@ class PostgresSource(Source):
 
     # -- starting and resuming -------------------------------------------------------------------------------
 
-    def _catalog(self, connection: Any, names: list[str], position: Position | None) -> Catalog:
-        catalog = Catalog(connection, names, self._topic if self.names_topics else None)
+    def _catalog(
+        self, connection: Any, exclusions: Exclusions, names: list[str], position: Position | None
+    ) -> Catalog:
+        catalog = Catalog(connection, names, self._topic if self.names_topics else None, exclusions)
         if self._publication is not None:
             catalog.publications = [self._publication]
         elif position is not None:
@@ -533,6 +540,8 @@ class PostgresSource(Source):
         known = {table.root.oid: table.relation.columns for table in catalog.referenced_first()}
 
         def logged_relation(*definition: Any) -> Relation | None:
+            if self._excluded and changes.transaction is not None:  # a new column needs its number
+                wait_until_visible(connection, {changes.transaction.id})
             if relation := catalog.logged_relation(*definition):  # the log repeats it after a migration
                 self._open_topic(relation)
                 if known.setdefault(relation.oid, relation.columns) != relation.columns:

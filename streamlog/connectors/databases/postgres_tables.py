@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.connectors.databases.postgres_changes import TABLE, Relation
+from streamlog.connectors.databases.postgres_exclusions import Exclusions
 from streamlog.connectors.databases.postgres_values import declared_type, learn
+from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
 from streamlog.files.column_types import native_headers
@@ -151,15 +154,28 @@ def quoted(*names: str) -> str:
     return ".".join('"' + name.replace('"', '""') + '"' for name in names)
 
 
+def _without(relation: Relation, excluded: Collection[str], specs: dict[str, str | None]) -> Relation:
+    """Add the excluded columns, and the types of the others. Raise `ConnectorError` if one is part of the key."""
+    ExcludedColumns(excluded).check_needed(relation.columns[index] for index in relation.keys)
+    return msgspec.structs.replace(
+        relation,
+        excluded=tuple(column for column in relation.columns if column in excluded),
+        type_headers=native_headers(
+            {column: spec for column, spec in specs.items() if column not in excluded}
+        ),
+    )
+
+
 class Catalog:
     """A resolver for the table names that the user configured."""
 
-    def __init__(self, connection: Any, names: list[str], topic: str | None) -> None:
+    def __init__(self, connection: Any, names: list[str], topic: str | None, exclusions: Exclusions) -> None:
         """Create a catalog. `topic` is the prefix for per-table topics, or `None` for one shared topic."""
         self.publications: list[str] = []
         """The publications in use. A table in none of them is described as the connector would publish it."""
         self.only_table: str | None = None
         """The table that had the topic to itself before others were added. Its keys do not name it."""
+        self.exclusions = exclusions
         self._connection = connection
         self._version: int = connection.info.server_version
         self._names = names
@@ -235,15 +251,16 @@ class Catalog:
         elif not keys:
             key, is_deferrable = self._key(oid)
             keys = [index for index, column in enumerate(columns) if column in key]
-        return msgspec.structs.replace(
+        relation = msgspec.structs.replace(
             known,
             oid=oid,
             columns=tuple(columns),
             types=tuple(types),
             keys=tuple(keys),
             is_key_deferrable=is_deferrable,
-            type_headers=native_headers(dict(zip(columns, specs, strict=True))),
         )
+        excluded = self.exclusions.in_log(oid, known.name, columns, keys, table.columns_by_number)
+        return _without(relation, excluded, dict(zip(columns, specs, strict=True)))
 
     def _references(self) -> list[tuple[int, int]]:
         """Return the referencing and the referenced OID of each foreign key between two captured tables."""
@@ -288,7 +305,7 @@ class Catalog:
         unpublished_key = [column for column in key if column not in types]
         keys = () if unpublished_key else tuple(index for index, column in enumerate(types) if column in key)
         relation = Relation(oid, schema, name, tuple(types), tuple(types.values()), keys, is_deferrable)
-        relation = msgspec.structs.replace(relation, type_headers=native_headers(specs))
+        relation = _without(relation, self.exclusions.current(oid, name), specs)
 
         found = [LeafTable(*row) for row in self._connection.execute(_PARTS, {"oid": oid})]
         root = next(part for part in found if part.oid == oid)

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from hashlib import blake2b
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
@@ -284,7 +285,9 @@ class TableSource(Source):
             ], position
 
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
-            pages = self._changes(table, missing, is_by_id)
+            pages = self._changes(
+                table, missing, is_by_id, partial(self._excluded_names, table, topic, position)
+            )
             sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
 
             def spooled() -> Iterator[list[_Change]]:
@@ -355,7 +358,30 @@ class TableSource(Source):
             self.destination.describe(topic, rows, deletes_old_keys=bool(table.keys) and not is_by_id)
         return rows
 
-    def _changes(self, table: _Table, missing: dict[bytes, int], is_by_id: bool) -> Iterator[list[_Change]]:
+    def _excluded_names(
+        self, table: _Table, topic: str, position: TrackedPosition, names: list[str]
+    ) -> list[str]:
+        """Return the excluded ones of a table's columns. Raise `ConnectorError` if one may have been renamed."""
+        name, field = table.clause.name, f"excluded {topic}"
+        excluded = [column for column in names if self._excluded.matches(column, name)]
+        for column in position.get(field, ()):
+            if self._excluded.matches(column, name) and column.casefold() not in map(str.casefold, names):
+                raise ConnectorError(
+                    f"table {name!r} has lost the excluded column {column!r}. If it was renamed, exclude its new "
+                    f"name. Exclude the old one only for the tables that still have it, as TABLE.{column}"
+                )
+        if excluded != position.get(field, []):
+            position[field] = excluded
+            position.changed.add(field)
+        return excluded
+
+    def _changes(
+        self,
+        table: _Table,
+        missing: dict[bytes, int],
+        is_by_id: bool,
+        excluded_of: Callable[[list[str]], list[str]],
+    ) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
         order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
         select = sa.select(sa.text("*"), *table.invisible).order_by(*order)
@@ -367,7 +393,7 @@ class TableSource(Source):
             connection.execute(select.select_from(rows), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
             names = [*map(str, result.keys())]
-            excluded = [name for name in names if self._excluded.matches(name, table.clause.name)]
+            excluded = excluded_of(names)
             for page in result.partitions():
                 changes: list[_Change] = []
                 correct_types(table.types, names, page)

@@ -34,7 +34,7 @@ class SeenItems:
         self._all = {digest for digests in self._fields.values() for digest in digests}
         self._listed: set[str] = set()  # since the last call to `prune`
 
-    def __contains__(self, item: str) -> bool:
+    def __contains__(self, item: object) -> bool:
         return item in self._all
 
     def add(self, item: str) -> bool:

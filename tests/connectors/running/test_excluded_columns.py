@@ -10,7 +10,9 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.cli import main
+from streamlog.errors import ConnectorError
 from tests.promises.archives import execute
+from tests.support.waiting import until
 
 SECRET = "swordfish"
 ROW = {"id": 1, "Password": SECRET, "n": 5}
@@ -110,3 +112,27 @@ def test_qualified_name_selects_one_table_and_its_changes_are_not_copied(cluster
             worker.run(stop_at_end=True)
         execute("in.db", "UPDATE t SET password = 'changed'")
     assert (columns(cluster, "app.t"), columns(cluster, "app.hints")) == ([["id", "n"]], [["password"]])
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_import_stops_if_one_of_its_tables_loses_an_excluded_column(cluster, is_running):
+    execute("in.db", "CREATE TABLE u (id INTEGER PRIMARY KEY, password TEXT)")
+
+    def rename():
+        execute("in.db", "ALTER TABLE t RENAME Password TO hash")
+
+    def run(exclude, meanwhile=None):
+        with connectors.Worker(cluster) as worker:
+            worker.source("all", connectors.tables(DATABASE, exclude=exclude), to="db")
+            if meanwhile:
+                until(lambda: worker.copied)
+                meanwhile()
+            worker.run(stop_at_end=not meanwhile)
+
+    if not is_running:
+        run("password")
+        rename()
+    with pytest.raises(ConnectorError, match=r"'t' has lost the excluded column 'Password'.*TABLE\.Password"):
+        run("password", rename if is_running else None)
+    run(["u.password", "hash"])
+    assert columns(cluster, "db.t") == [["id", "n"]]

@@ -1,0 +1,118 @@
+"""Keep a captured column excluded when a migration renames it.
+
+A column is excluded if its name is listed, or if its number (`attnum`) has ever had a listed name. Those numbers are
+stored in the position, and also in the topic of `flow_registry`, so that they outlive a reset:
+
+    position["excluded"]                        {"16385": {"4": "password"}}    by table OID and column number
+    excluded:SYSTEM IDENTIFIER:DATABASE:OID     {"4": "password"}
+
+The change log has names but no numbers. Its columns are in the order of their numbers, and omit those that had been
+dropped by then, which is unknown. So an index has a range of possible numbers, and a doubtful column is excluded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.client.services.flow_registry import latest_values, write_values
+from streamlog.errors import AuthorizationError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.running.excluded_columns import ExcludedColumns
+
+FIELD: Final = "excluded"
+_DATABASE: Final = "SELECT system_identifier::text || ':' || current_database() FROM pg_control_system()"
+_NAMES: Final = (
+    "SELECT attnum::text, attname, attisdropped FROM pg_attribute WHERE attrelid = %s AND attnum > 0"
+)
+
+Names = dict[str, str]
+"""The names of a table's columns by number."""
+
+
+class Exclusions:
+    """The excluded columns of one run of a source."""
+
+    def __init__(
+        self, listed: ExcludedColumns, connection: Any, cluster: Cluster | None, position: Mapping[str, Any]
+    ) -> None:
+        self._listed = listed
+        self._connection = connection
+        self._cluster = cluster
+        self.stored: dict[str, Names] = position.get(FIELD, {})
+        """The value for the position's `FIELD`. It is replaced instead of modified."""
+        layouts = zip(position.get("oids", ()), position.get("layouts", ()), strict=False)
+        self._last_names: dict[str, Names] = {str(oid): layout["columns"] for oid, layout in layouts}
+        self._registered: Mapping[bytes | None, bytes | None] = {}
+        self._prefix = ""
+        if listed and cluster is not None:
+            self._prefix = f"{FIELD}:{connection.execute(_DATABASE).fetchone()[0]}:"
+            with suppress(AuthorizationError):
+                self._registered = latest_values(cluster)
+
+    def current(self, oid: int, table: str) -> dict[str, str]:
+        """Return the listed name of each excluded column that a table has now, by its present name."""
+        if not self._listed:
+            return {}
+        names, _ = self._columns(oid)
+        return {
+            names[number]: name for number, name in self._note(oid, table, names).items() if number in names
+        }
+
+    def in_log(
+        self, oid: int, table: str, columns: Sequence[str], keys: Collection[int], published: Names
+    ) -> list[str]:
+        """Return the excluded ones of a definition in the log. `published` has the columns that the log reports now."""
+        if not self._listed:
+            return []
+        names, count = self._columns(oid)
+        excluded = self._note(oid, table, names)
+        earlier = self._last_names.get(str(oid), {})
+        # A column that exists now, and has a lower number, preceded it in every definition.
+        certain = sorted(int(number) for number in published if number in names)
+        found = []
+        previous = 0  # the number of the last column that its name has identified
+        for index, column in enumerate(columns):
+            last = certain[index] if index < len(certain) else count
+            numbers = [str(number) for number in range(index + 1, last + 1)]
+            named = [number for number in numbers if column in (names.get(number), earlier.get(number))]
+            if self._listed.matches(column, table):
+                found.append(column)
+                later = [number for number in numbers if int(number) > previous]
+                if column not in map(excluded.get, later):  # it was added and renamed between two lookups
+                    excluded = self._note(
+                        oid, table, {n: column for n in later if names.get(n) not in columns}
+                    )
+                continue
+            previous = int(named[0]) if len(named) == 1 else previous
+            if index in keys and not named:  # an excluded column is rarely a key
+                named = [number for number in numbers if number in names and number not in excluded]
+            if column in map(names.get, excluded) or not excluded.keys().isdisjoint(named or numbers):
+                found.append(column)
+        return found
+
+    def _columns(self, oid: int) -> tuple[Names, int]:
+        """Return a table's columns, and the highest number that it has ever used."""
+        rows = self._connection.execute(_NAMES, [oid]).fetchall()
+        return {number: name for number, name, is_dropped in rows if not is_dropped}, len(rows)
+
+    def _note(self, oid: int, table: str, names: Names) -> Names:
+        """Store the numbers that have a listed name in `names`, and return all that have ever had one."""
+        key = f"{self._prefix}{oid}".encode()
+        registered = msgspec.json.decode(self._registered.get(key) or b"{}", type=Names)
+        known = {**registered, **self.stored.get(str(oid), {})}
+        for seen in (registered, self._last_names.get(str(oid), {}), names):
+            known |= {number: name for number, name in seen.items() if self._listed.matches(name, table)}
+        if known:
+            self.stored = {**self.stored, str(oid): known}
+        if known != registered and self._cluster is not None:
+            value = msgspec.json.encode(known)
+            with suppress(AuthorizationError):
+                write_values(self._cluster, {key: value})
+            self._registered = {**self._registered, key: value}
+        return {number: name for number, name in known.items() if self._listed.matches(name, table)}
