@@ -4,8 +4,8 @@
 
 `app.py`, `stream.py`, `table.py` and `grouped.py` are the public API. `rows/` has the data types and the
 topology, `steps/` the operators, `tasks/` the per-partition state, `running/` the engine, and `deployment/`
-the checks before a start. The package uses only the client API, so the same application runs on an embedded
-cluster and on Apache Kafka.
+the checks and upgrades before a start. SQL imports only `for_sql/`. The package uses only the client API, so the same
+application runs on an embedded cluster and on Apache Kafka.
 """
 
 from streamlog.streams.app import Streams

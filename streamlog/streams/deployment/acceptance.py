@@ -63,7 +63,7 @@ def _resolve(
 ) -> dict[str, object]:
     """Change the manifest so that a finding no longer applies. Return any other entries to record."""
     parts, facts, name = deployment.parts, deployment.facts, finding.name
-    if finding.kind in (Kind.STALE, Kind.SHARED):
+    if finding.kind is Kind.STALE:
         manifest.stores[name] = parts.stores[name]
         return {name: parts.stores[name].signature}
     if finding.kind is Kind.DELETED:

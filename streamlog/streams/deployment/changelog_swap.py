@@ -1,7 +1,7 @@
 """Replace changelogs with complete new ones, so that a kill at any point loses neither.
 
 The `Swap` is recorded first. While it exists the application refuses to run, and `finish_swap` can be repeated.
-The stores' signatures are marked as unfinished meanwhile, which earlier releases understand too.
+The stores' signatures are marked as unfinished meanwhile, so that they cannot be read either.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
     ... → aggregate('sales', orders=count(), revenue=sum_(col.total)) in tumbling(1m, grace=5s), as json
 
-Everything is read from the signature and the arguments, which all releases have recorded. These edits keep the state:
+Everything is read from the signature and the arguments in the manifest. These edits keep the state:
 another name for the store, aggregates that are added, removed, renamed or reordered, another grace period, and a
 longer retention. `upgrade.py` applies them.
 """

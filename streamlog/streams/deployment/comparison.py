@@ -70,30 +70,25 @@ class Facts(NamedTuple):
 
 
 def known_manifest(parts: Parts, facts: Facts) -> Manifest:
-    """Return the manifest, completed with the stores that have only a signature.
-
-    Earlier releases wrote no manifest. What their signatures leave out is trusted once.
-    """
-    manifest = facts.recorded.manifest
-    stores = {} if manifest is None else dict(manifest.stores)
-    for name, signature in facts.recorded.signatures.items():
-        if name in stores:
-            stores[name] = replace(stores[name], signature=signature)
-        elif facts.has_changelog(name):
-            part = parts.stores.get(name) or StorePart("", is_generated=True)
-            stores[name] = replace(part, signature=signature, is_retired=manifest is not None)
+    """Return the manifest with the current signatures, or one for an application that has had no stores yet."""
+    manifest, signatures = facts.recorded.manifest, facts.recorded.signatures
     if manifest is not None:
+        stores = {
+            name: replace(store, signature=signatures.get(name, store.signature))
+            for name, store in manifest.stores.items()
+        }
         return replace(manifest, stores=stores)
-    # A remedy for one finding records this manifest, after which the other wrong stores must still be refused.
-    mixed = {name for topic in parts.shared.keys() & facts.written for name in parts.shared[topic]}
-    stores |= {name: retire(stores[name], None) for name in stores.keys() & mixed}
-    read = {tp.topic for tp in facts.committed} & parts.inputs
-    inputs = {
-        topic: InputPart(facts.topics[topic].topic_id, len(facts.topics[topic].first_offsets))
-        for topic in read
-    }
+    inputs = {}
+    for topic in {tp.topic for tp in facts.committed} & parts.inputs:
+        now = facts.topics[topic].as_input()
+        unread = {
+            number: first
+            for number, first in now.first_offsets.items()
+            if (topic, number) not in facts.committed
+        }
+        inputs[topic] = replace(now, first_offsets=unread)
     return Manifest(
-        inputs, stores, {topic: text for topic, text in parts.moves.items() if topic in facts.topics}
+        inputs, moves={topic: text for topic, text in parts.moves.items() if topic in facts.topics}
     )
 
 
@@ -101,7 +96,7 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
     """Return the manifest for a program that is about to run."""
     known = known_manifest(parts, facts)
     retired = {
-        name: retire(store, facts if facts.recorded.manifest else None)
+        name: retire(store, facts)
         for name, store in known.stores.items()
         if name not in parts.stores and facts.has_changelog(name)
     }
@@ -134,7 +129,7 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
         others = stores.keys() - {outputs[sink].store}
         earlier_stores = tuple(name for name in known.outputs[sink].writers if name in others)
         outputs[sink] = replace(outputs[sink], earlier_stores=earlier_stores)
-    return Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials)
+    return Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials, known.upgraded)
 
 
 def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:
@@ -275,8 +270,7 @@ def _missed(topic: str, before: InputPart, facts: Facts) -> int:
     missed = 0
     for number, first in enumerate(facts.topics[topic].first_offsets):
         tp = TopicPartition(topic, number)
-        is_unknown = tp not in facts.committed and facts.recorded.manifest is None
-        position = first if is_unknown else facts.committed.get(tp, saved.get(tp, 0))
+        position = facts.committed.get(tp, saved.get(tp, 0))
         missed += max(0, first - max(position, before.first_offsets.get(number, 0)))
     return missed
 
@@ -319,7 +313,7 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
     for name, store in parts.stores.items():
         before = known.stores.get(name)
         if before is not None and facts.has_changelog(name):
-            yield from _resumed_store(name, parts, before, facts, changes.get(name))
+            yield from _resumed_store(name, parts, known, facts, changes.get(name))
         elif name in changes:
             yield _upgraded(name, changes[name])
         elif not facts.offsets_of(store.inputs) or name in parts.table_topics:
@@ -327,8 +321,6 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
         elif before is not None and not before.is_retired:
             remedies = (REBUILD,) if parts.tables[name] else (REBUILD, ACCEPT)
             yield Finding(Kind.DELETED, name, f"the changelog of store {name!r} was deleted", remedies)
-        elif facts.has_changelog(name) and facts.recorded.manifest is None:
-            continue  # from a release without signatures
         elif tables := sorted(parts.tables[name] & (known.stores.keys() | parts.table_topics.keys())):
             problem = f"the new store {name!r} would lack the rows that table {tables[0]!r} already has"
             yield Finding(Kind.OVER_TABLE, name, problem, (REBUILD,))
@@ -382,11 +374,11 @@ def _output_findings(parts: Parts, known: Manifest) -> Iterator[Finding]:
 
 
 def _resumed_store(
-    name: str, parts: Parts, before: StorePart, facts: Facts, change: StoreChange | None
+    name: str, parts: Parts, known: Manifest, facts: Facts, change: StoreChange | None
 ) -> Iterator[Finding]:
     store = parts.stores[name]
-    changelog, manifest = facts.topics[changelog_topic(facts.application, name)], facts.recorded.manifest
-    topic_id, written = (manifest.changelogs if manifest else {}).get(name, (None, 0))
+    before, changelog = known.stores[name], facts.topics[changelog_topic(facts.application, name)]
+    topic_id, written = known.changelogs.get(name, (None, 0))
     partitions = written if topic_id == changelog.topic_id else len(changelog.first_offsets)
     if before.signature == UNFINISHED:
         yield Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD, FULL_RESET))
@@ -421,8 +413,8 @@ def _resumed_store(
         yield Finding(
             Kind.UNDELETED, name, problem, (REBUILD,) if parts.hooks.rebuilds_whole else (PUBLISH, REBUILD)
         )
-    elif manifest and before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
-        problem = f"store {name!r} lacks the records that versions without it have read"
+    elif before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
+        problem = f"store {name!r} {before.flaw or 'lacks the records that versions without it have read'}"
         is_coupled = parts.tables[name] or name in parts.table_topics
         yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))
     else:
@@ -453,7 +445,3 @@ def _move_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:
             "run the previous version once with stop_at_end=True (--stop-at-end) to process them"
         )
         yield Finding(Kind.WAITING, topic, problem, (ACCEPT,))
-    for topic, stores in parts.shared.items():
-        for name in stores if topic in facts.written else ():
-            problem = f"store {name!r} is wrong: an earlier release mixed several steps' records in {topic!r}"
-            yield Finding(Kind.SHARED, name, problem, (REBUILD, ACCEPT))

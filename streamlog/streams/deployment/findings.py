@@ -30,7 +30,6 @@ class Kind(str, Enum):
     STALE = "store returned"
     DELETED = "changelog deleted"
     UNFINISHED = "reset interrupted"
-    SHARED = "shared repartition topic"
     WAITING = "records waiting"
     GAP = "input deleted"
     UNDELETED = "deletions compacted"
@@ -46,7 +45,6 @@ _EFFECTS: Final = {
     Kind.RENAMED: "start it empty",
     Kind.STALE: "continue without them",
     Kind.DELETED: "start it empty",
-    Kind.SHARED: "keep the state as it is",
     Kind.WAITING: "give up those that this version does not read",
     Kind.GAP: "continue without them",
     Kind.RECREATED: "keep the state and add the new records",

@@ -17,7 +17,8 @@ from streamlog.client.services.record_sizes import any_size, size_limit
 from streamlog.columns import Columns
 from streamlog.streams.deployment.changes import StoreChange, has_other_windows, tumbling_windows
 from streamlog.streams.deployment.comparison import Facts, known_manifest, rebuild_changes
-from streamlog.streams.deployment.upgrade import TIME_KEY, Entries, newest_changes, read_changelog, rearranged
+from streamlog.streams.deployment.old_forms import Entries
+from streamlog.streams.deployment.upgrade import TIME_KEY, newest_changes, read_changelog, rearranged
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.rows.records import ChangelogRecords

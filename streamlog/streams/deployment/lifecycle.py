@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -23,10 +24,12 @@ from streamlog.streams.deployment.manifest import (
     GROWN,
     MANIFEST,
     POSITION,
+    Manifest,
     Position,
     read_recorded,
     write_recorded,
 )
+from streamlog.streams.deployment.old_forms import with_decimals, with_manifest
 from streamlog.streams.deployment.outdated_outputs import (
     delete_stale_rows,
     note_outdated,
@@ -42,7 +45,7 @@ from streamlog.streams.deployment.replay_limits import (
     warn_of_compacted_streams,
 )
 from streamlog.streams.deployment.survey import survey
-from streamlog.streams.deployment.upgrade import upgrade
+from streamlog.streams.deployment.upgrade import upgrade, upgrade_forms
 from streamlog.streams.rows.topology import changelog_topic, upstream_of
 
 if TYPE_CHECKING:
@@ -68,7 +71,9 @@ class Deployment:
         self._cluster = cluster
         self._name = program.name
         self.parts: Parts = parts_of(program, plans)
-        self.facts: Facts = survey(cluster, program.name, self.parts)
+        self.facts: Facts = with_manifest(
+            program, cluster, self.parts, survey(cluster, program.name, self.parts)
+        )
         self._history = OffsetHistory(cluster, program.name)
         """Watches the offsets of a program that has no stores topic to record them in."""
         self._has_committed = False
@@ -184,7 +189,7 @@ class Deployment:
         """Store the manifest and the signatures, once the final plans are known and their topics exist."""
         self.parts = parts_of(self._program, plans)
         recorded = self.facts.recorded
-        if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
+        if not self.parts.has_state and recorded.manifest is None:
             return
         if not self.facts.committed:  # the output may have the rows of a dropped query
             note_unknown_groups(self._program, self._cluster)
@@ -203,19 +208,31 @@ class Deployment:
             renamed = {change.was for change in changes.values()} - changes.keys()
             stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
             manifest = replace(manifest, stores=stores, partials=recorded.manifest.partials)
-        for name, topic in self.parts.partial_moves.items():
-            earlier = (
-                manifest.partials.get(self._cluster.topic(topic).topic_id, []) if manifest.partials else []
-            )
-            self._program.aggregates[name].earlier_partials = {
-                TopicPartition(topic, number): [(each.ends[number], each.rearrangement) for each in earlier]
-                for number in range(len(earlier[0].ends) if earlier else 0)
-            }
+        # This comes second, because it takes the states to be those of the program's aggregates.
+        upgraded = upgrade_forms(self._program, self._cluster, self.parts, recorded.manifest)
+        manifest = replace(manifest, upgraded=upgraded)
+        self._convert_waiting_partials(manifest)
         entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
         for name, store in self.parts.stores.items():
             if recorded.signatures.get(name) != store.signature:
                 entries[name] = store.signature
         write_recorded(self._cluster, self._name, entries)
+
+    def _convert_waiting_partials(self, manifest: Manifest) -> None:
+        """Tell each aggregation how to read the partials that earlier versions have left in its repartition topic."""
+        for name, topic in self.parts.partial_moves.items():
+            aggregates = self._program.aggregates[name]
+            earlier = (
+                manifest.partials.get(self._cluster.topic(topic).topic_id, []) if manifest.partials else []
+            )
+            conversions = [
+                (each.ends, each.rearrangement or partial(with_decimals, aggregates))
+                for each in sorted(earlier, key=lambda each: each.rearrangement is None)
+            ]
+            aggregates.earlier_partials = {
+                TopicPartition(topic, number): [(ends[number], convert) for ends, convert in conversions]
+                for number in range(len(earlier[0].ends) if earlier else 0)
+            }
 
     def on_assigned(self) -> bool:
         """Check that no other version has started. Return False if an input has changed since the start.

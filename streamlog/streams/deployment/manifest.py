@@ -8,7 +8,7 @@
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
     outdated:OUT present if this output topic may have rows that the current steps would not have written
 
-The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
+The values are JSON. Add fields only with a default.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class StorePart(msgspec.Struct, frozen=True, omit_defaults=True):
     is_retired: bool = False
     retired_at: Offsets | None = None
     """The committed offsets of `inputs` when it left the program, or None if it cannot resume."""
+    flaw: str = ""
+    """The reason why it cannot resume, unless that is the records which it has missed."""
     code: dict[str, str] = {}
     """The digest of each function that it is computed with."""
 
@@ -81,7 +83,8 @@ class EarlierPartials(msgspec.Struct, frozen=True):
 
     ends: list[int]
     """The offset after them in each partition."""
-    rearrangement: Rearrangement
+    rearrangement: Rearrangement | None
+    """None if they have the forms of a release before 0.1.0 instead."""
 
 
 class OutputPart(msgspec.Struct, frozen=True):
@@ -112,6 +115,8 @@ class Manifest(msgspec.Struct, frozen=True):
     outputs: dict[str, OutputPart] = {}
     partials: dict[str, list[EarlierPartials]] = {}
     """By topic ID, the oldest first."""
+    upgraded: list[str] = []
+    """The topic IDs of the changelogs whose entries are known to have none of the forms in `old_forms`."""
 
     @property
     def active(self) -> dict[str, StorePart]:

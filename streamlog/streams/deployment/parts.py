@@ -39,7 +39,6 @@ class Parts(NamedTuple):
         table_topics: The topic of each `app.table`, by store name.
         mirrored: The same for all stores that have the keys of a table's topic, including those of SQL.
         keyed: The inputs whose partitioning decides which task holds the state of a key.
-        shared: The stores after each repartition topic that several steps wrote to in earlier releases.
         outputs: The sinks that write the rows of a table.
         sources: For each store, the topics that its task reads.
         own_arguments: For each store, the arguments of its own step.
@@ -59,7 +58,6 @@ class Parts(NamedTuple):
     table_topics: dict[str, str]
     mirrored: dict[str, str]
     keyed: frozenset[str]
-    shared: dict[str, list[str]]
     outputs: dict[str, OutputPart]
     sources: dict[str, frozenset[str]]
     own_arguments: dict[str, str]
@@ -107,13 +105,6 @@ def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
         table_topics=table_topics,
         mirrored=program.table_stores | table_topics,
         keyed=frozenset(topics_of(unmoved)),
-        shared={
-            topic: [
-                name for name, (_, node) in logged.items() if upstream_of([node]) & {move, *move.namesakes}
-            ]
-            for move, topic in sends.items()
-            if move.namesakes
-        },
         outputs=_outputs(program, stores),
         sources={
             node.store.name: frozenset(plan.sources) for plan in plans for node in plan.nodes if node.store

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _OF_STORES: Final = (
     *(Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE),
-    *(Kind.DELETED, Kind.UNFINISHED, Kind.SHARED, Kind.UNDELETED),
+    *(Kind.DELETED, Kind.UNFINISHED, Kind.UNDELETED),
 )
 """The kinds of findings whose name is that of a store."""
 

@@ -9,6 +9,8 @@
 
 All of this is one transaction with the new manifest. Processes that start together use the same transactional ID, so
 only one of them succeeds, and the others find that nothing is left to do.
+
+A second transaction of the same kind converts the entries that an earlier release has stored in other forms.
 """
 
 from __future__ import annotations
@@ -35,13 +37,13 @@ from streamlog.streams.deployment.manifest import (
     read_evictions,
     read_recorded,
 )
+from streamlog.streams.deployment.old_forms import Entries, old_entries, without_lists
 from streamlog.streams.deployment.survey import count_records, read_committed
 from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows
 from streamlog.streams.steps.aggregates.members import rearranged_members
 from streamlog.streams.steps.sessions import KeyWindows
-from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
 from streamlog.streams.tasks.restoration import await_end
@@ -61,9 +63,6 @@ TIMEOUT_MS: Final = 900_000
 RETRY_MS: Final = 200
 TIME_KEY: Final = windowed_key(b"", 0)
 """The key of a tombstone that only carries a stream time."""
-
-Entries = dict[bytes, tuple[bytes | None, int]]
-"""The latest value and timestamp of each key in a changelog partition."""
 
 
 def upgrade(
@@ -154,6 +153,52 @@ def _upgrade(
             producer.send(stores_topic(application), value, key=key.encode())
     for was in renamed:
         cluster.delete_topic(changelog_topic(application, was))
+
+
+def upgrade_forms(
+    program: ProgramBuilder, cluster: Cluster, parts: Parts, recorded: Manifest | None
+) -> list[str]:
+    """Convert the entries that have an old form. Return the topic IDs of the changelogs, for `Manifest.upgraded`.
+
+    The step can be repeated, because it finds nothing to convert the second time.
+    """
+    topic_ids = {name: cluster.topic(changelog_topic(program.name, name)).topic_id for name in parts.stores}
+    unchecked = [name for name in topic_ids if recorded and topic_ids[name] not in recorded.upgraded]
+    # Most changelogs have no such entry, and then need no transaction.
+    names = [name for name in unchecked if _converted_forms(program, cluster, name)]
+    wait_ms = RETRY_MS
+    while names:
+        try:
+            with upgrading(cluster, program.name) as (producer, _):
+                # Read again, because another process may have converted and then changed the entries meanwhile.
+                for name in names:
+                    topic = changelog_topic(program.name, name)
+                    for partition in cluster.topic(topic):
+                        await_end(cluster, partition.topic_partition)
+                    for number, (keys, values, times, _) in _converted_forms(program, cluster, name).items():
+                        producer.send_columns(topic, values, keys, timestamps=times, partition=number)
+            break
+        except ProducerFencedError:
+            runtime_of(cluster).waiter().wait(wait_ms := 2 * wait_ms)
+    return sorted(topic_ids.values())
+
+
+def _converted_forms(program: ProgramBuilder, cluster: Cluster, name: str) -> dict[int, ChangelogRecords]:
+    """Return the records to append to each partition of a changelog that has entries in an old form."""
+    topic = changelog_topic(program.name, name)
+    partitions = {
+        number: (old, LargeValues())
+        for number in range(len(cluster.topic(topic)))
+        if (old := old_entries(program, name))
+    }
+    for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")) if partitions else ():
+        old, large_values = partitions[part.partition]
+        old.add(*large_values.join(part.keys or [], part.values or [], part.timestamps or []))
+    return {
+        number: large_values.split(records, lambda: size_limit(cluster, topic) or 2 * FRAGMENT_BYTES_MAX)
+        for number, (old, large_values) in partitions.items()
+        if (records := old.converted()).keys
+    }
 
 
 def stream_times(
@@ -301,24 +346,18 @@ def rearranged(program: ProgramBuilder, name: str, entries: Entries, rearrange: 
     spec, _ = program.topology.stores[name]
     format = spec.format.exact
     has_boxes = isinstance(spec.windows, KeyWindows)
+    entries = without_lists(entries) if has_boxes else entries
 
     def converted(data: bytes) -> bytes | None:
         return format.encode_one(rearrange(format.decode_one(data) if data else None))
 
-    def of_entry(key: bytes, data: bytes) -> bytes | None:
-        if not has_boxes:
-            return converted(data)
-        if ENTRY_MARK in key:
-            return b"[%b]" % (converted(data[1:-1]) or b"")
-        legacy = msgspec.json.decode(data, type=list[list[msgspec.Raw]])
-        return msgspec.json.encode(
-            [[*times, msgspec.Raw(converted(bytes(state)) or b"null")] for *times, state in legacy]
-        )
+    def of_entry(data: bytes) -> bytes | None:
+        return b"[%b]" % (converted(data[1:-1]) or b"") if has_boxes else converted(data)
 
     members: dict[bytes, Any] = {key: entry for key, entry in entries.items() if key.startswith(MEMBER_MARK)}
     return {
         **{
-            key: (of_entry(key, data or b""), time)
+            key: (None if data is None else of_entry(data), time)
             for key, (data, time) in entries.items()
             if key not in members
         },

@@ -220,7 +220,7 @@ class RepartitionNode(Node):
         self.name = name
         """The name of its topic. It differs from the name in `meaning` if an earlier step has that one."""
         self.namesakes: list[RepartitionNode] = []
-        """The later steps that asked for the same name. Earlier releases gave them all one topic."""
+        """The later steps that asked for the same name. See `deployment.old_forms`."""
         self.send = send
         self.receive = receive
         self.asked_partitions = partitions

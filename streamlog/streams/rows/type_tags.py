@@ -120,7 +120,7 @@ class Tagger:
         is_class = isinstance(declared, type) and not hasattr(declared, "__origin__")
         self._declared = declared if is_class else None
         self._classes: dict[str, Any] = {name_of(declared): declared} if is_class else {}
-        # A pydantic model with a path is stored as its own JSON, which earlier releases can read too.
+        # A pydantic model with a path is stored as its own JSON.
         self._tags_text = False
         self._within_models: Tagger = copy(self)
         self._within_models._within_models = self._within_models

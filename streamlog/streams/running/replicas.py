@@ -24,6 +24,7 @@ from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.changes import longest_retention_ms
 from streamlog.streams.deployment.manifest import read_evictions, read_recorded
+from streamlog.streams.deployment.old_forms import OldEntries, old_entries
 from streamlog.streams.deployment.upgrade import evicted_starts
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
+    from streamlog.streams.rows.formats import Bytes
     from streamlog.streams.rows.topology import StoreSpec
     from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.store import Store
@@ -55,10 +57,22 @@ class Replica(LoggedStore):
     Attributes:
         updated_ms: The wall-clock time at which the replica was last up to date.
         stalled_offset: The start of a transaction that an earlier update has already waited for in vain.
+        old: Collects the entries in old forms, if no run has converted those in the changelog yet.
     """
 
     updated_ms = 0
     stalled_offset = -1
+    old: OldEntries | None = None
+
+    def apply(self, keys: Bytes, values: Bytes, timestamps: list[int]) -> None:
+        super().apply(keys, values, timestamps)
+        if self.old is not None:
+            self.old.add(keys, values, timestamps)
+
+    def convert_old_entries(self) -> None:
+        """Apply the records that the next run will append to the changelog."""
+        if self.old is not None and (records := self.old.converted()).keys:
+            self.store.restore(records.keys, records.values, records.timestamps)
 
 
 class Replicas:
@@ -181,7 +195,7 @@ class Replicas:
         with backend_of(self.cluster).together():
             firsts = consumer.beginning_offsets(ends)
             stable = consumer.end_offsets(ends)
-        evicted = cache(self._evicted_starts)
+        evicted, is_upgraded = cache(self._evicted_starts), cache(self._is_upgraded)
         for tp, end in ends.items():
             replica = self._replicas.get(tp.partition)
             if (
@@ -191,6 +205,8 @@ class Replicas:
             ):
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms
+                if self._spec.name in self._program.aggregates and not is_upgraded():
+                    replica.old = old_entries(self._program, self._spec.name)
                 if self._spec.windows is not None:
                     replica.store.restore_eviction(evicted(), tp.partition)
         stable = self._await_markers(consumer, ends, stable)
@@ -217,6 +233,10 @@ class Replicas:
     def _new_replica(self, tp: TopicPartition) -> Replica:
         open_disk = None if self._disks is None else self._disks.open
         return Replica(self._spec, new_store(self._spec, open_disk), tp)
+
+    def _is_upgraded(self) -> bool:
+        manifest = read_recorded(self.cluster, self._program.name).manifest
+        return manifest is not None and self._topic_id in manifest.upgraded
 
     def _evicted_starts(self) -> dict[int, int] | None:
         """Return the store's evictions, even if no run has recorded yet that its retention has grown."""
@@ -261,6 +281,8 @@ class Replicas:
             with closing(self._follower.read_whole(list(unread.items()), starts)) as parts:
                 for part in parts:
                     self._apply(part)
+            for number in unread:
+                self._replicas[number].convert_old_entries()
         except BaseException:
             for number in unread:
                 del self._replicas[number]  # some of its records may have been applied

@@ -4,9 +4,7 @@ The store holds two times for each group, under a hash if the group is long. The
 makes a row a duplicate. The expiry is the last stream time at which the entry is kept, and is later than the deadline
 if the first row was late.
 
-    value   <deadline in decimal digits><expiry minus deadline in binary, with spaces for 0 and tabs for 1>
-
-The second part is whitespace because 0.3.0, which can share the store, parses the whole value with `int`.
+    value   <deadline>, or <deadline>+<expiry minus deadline>, in decimal digits
 """
 
 from __future__ import annotations
@@ -28,27 +26,24 @@ if TYPE_CHECKING:
 HASHED_BYTES: Final = 32
 """The size of a hash. Only shorter groups are stored as they are, so the two forms cannot be confused."""
 _NO_DEADLINE: Final = b"-"
-_TO_WHITESPACE: Final = bytes.maketrans(b"01", b" \t")
-_TO_BITS: Final = bytes.maketrans(b" \t", b"01")
 Identify = Callable[[RowBatch], list[Any]]
 Entry = tuple[int, int]
 """The deadline and the expiry of a group."""
 
 
-def _encode(deadline_ms: int, expires_ms: int) -> bytes:
+def encode_entry(deadline_ms: int, expires_ms: int) -> bytes:
+    """Return the stored value of a group."""
     if deadline_ms == expires_ms:
         return _NO_DEADLINE if deadline_ms == FOREVER else b"%d" % deadline_ms
-    bits = f"{expires_ms - deadline_ms:b}".encode()
-    return b"%d%b" % (deadline_ms, bits.translate(_TO_WHITESPACE))
+    return b"%d+%d" % (deadline_ms, expires_ms - deadline_ms)
 
 
 def _decode(state: bytes) -> Entry:
     if state == _NO_DEADLINE:
         return FOREVER, FOREVER
-    digits = state.rstrip()
-    bits = state[len(digits) :].translate(_TO_BITS)
+    digits, _, extra = state.partition(b"+")
     deadline_ms = int(digits)
-    return deadline_ms, deadline_ms + int(bits or b"0", 2)
+    return deadline_ms, deadline_ms + int(extra or 0)
 
 
 class Distinct(KeyedStep):
@@ -97,7 +92,7 @@ class Distinct(KeyedStep):
             chosen.append(index)
             if key is not None:
                 known[key] = added[key] = deadlines[index], expiries[index]
-        self.put(list(added), list(starmap(_encode, added.values())), rows.newest_ms)
+        self.put(list(added), list(starmap(encode_entry, added.values())), rows.newest_ms)
         if lifetime.is_limited:
             self.deadlines.extend((key, expires_ms) for key, (_, expires_ms) in added.items())
         return rows if len(chosen) == len(rows) else rows.at(chosen)

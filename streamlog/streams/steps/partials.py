@@ -15,7 +15,7 @@ A record of a repartition topic has the key and timestamp of a Single. Its value
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -31,7 +31,6 @@ from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
     from streamlog.streams.tasks.task import Task
 
 Read = tuple[bytes | None, bytes | None, int]
@@ -166,7 +165,7 @@ def receive_partials(aggregates: Aggregates, task: Task) -> Operate:
     """Return a function that reads the records of a repartition topic as Singles."""
     unpacked = partial_codec.PartialCodec(aggregates).unpacked
 
-    def conversions(order: int) -> list[Rearrangement]:
+    def conversions(order: int) -> list[Callable[[Partial], Partial]]:
         tp, offset = task.origin(order)
         earlier = aggregates.earlier_partials.get(tp, ())
         return [convert for end, convert in earlier if offset < end]

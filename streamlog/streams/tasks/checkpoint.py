@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
     from streamlog.columns import Columns
     from streamlog.streams.program import Program
+    from streamlog.streams.rows.formats import Bytes
     from streamlog.streams.rows.topology import StoreSpec
 
 BLOCK_RECORDS: Final = 1_000
@@ -126,7 +127,11 @@ class LoggedStore:
             columns.keys or [], columns.values or [], columns.timestamps or []
         )
         if keys:
-            self.store.restore(keys, values, timestamps)
+            self.apply(keys, values, timestamps)
+
+    def apply(self, keys: Bytes, values: Bytes, timestamps: list[int]) -> None:
+        """Apply one or more entries whose fragments have been joined."""
+        self.store.restore(keys, values, timestamps)
 
     def is_at_end(self, offset: int, end_offset: int, exactly_once: bool) -> bool:
         """Return whether the log has no committed record from `offset`, a value of `next_offset`, to its end.

@@ -76,7 +76,7 @@ class DiskCheckpoints(Checkpoints):
         return super().load(fold, first_offset, end_offset)
 
     def finish(self, folds: Sequence[LoggedStore]) -> None:
-        layouts = {fold: layout for fold in folds if _is_reusable(fold) and (layout := fold.store.layout())}
+        layouts = {fold: fold.store.layout() for fold in folds if _is_reusable(fold)}
         super().finish([fold for fold in folds if fold not in layouts])
         try:
             if layouts:

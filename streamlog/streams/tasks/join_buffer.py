@@ -7,13 +7,6 @@ as a few changelog records, and are later removed together:
     key     <number>B
     value   a `BufferedBlock` in MessagePack, or a tombstone once all its records have expired
 
-Earlier releases wrote one changelog record for each record. Those are still read, and are trimmed by stream time:
-
-    key     <record key>@<timestamp>#<number><L or R>     numbered within the key and timestamp
-    value   =<value>                                      matched, or already emitted as unmatched
-            ?<value>                                      unmatched so far
-            !<MessagePack of headers and value>           the same, for a record with headers
-
 Invariant: a block that settles a record expires no earlier than the block that holds it. Otherwise compaction
 could make the record unmatched again.
 """
@@ -25,7 +18,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from heapq import heappop, heappush
-from itertools import compress, count, filterfalse, groupby, islice, repeat
+from itertools import compress, count, filterfalse, islice, repeat
 from operator import attrgetter, not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -76,7 +69,7 @@ class BufferedBlock(msgspec.Struct, eq=False, array_like=True):
     """Records of one side that were added in the same batch.
 
     Attributes:
-        number: The key in the changelog. It is negative for records that an earlier release wrote.
+        number: The key in the changelog.
         expires_ms: The last stream time at which any of the records is needed.
         unmatched: The index and headers of each record that was unmatched when the block was written.
         settled: The side, key, timestamp and number of earlier records that are no longer unmatched.
@@ -92,8 +85,7 @@ class BufferedBlock(msgspec.Struct, eq=False, array_like=True):
 
 
 _pack: Final = msgspec.msgpack.Encoder().encode
-_unpack_block: Final = msgspec.msgpack.Decoder(BufferedBlock).decode
-_unpack_with_headers: Final = msgspec.msgpack.Decoder(tuple[Headers, bytes]).decode
+unpack_block: Final = msgspec.msgpack.Decoder(BufferedBlock).decode
 
 
 class JoinBuffer(StreamTime):
@@ -112,7 +104,7 @@ class JoinBuffer(StreamTime):
 
         Args:
             formats: The value format of each side.
-            keep_ms: The longest time for which an unmatched record, or one from an earlier release, is retained.
+            keep_ms: The longest time for which an unmatched record is retained.
             reach_ms: For each side, how long after its timestamp a record can find a match, including the
                 grace period.
             disk: Where to keep the serialized values of records that never expire. By default they are in memory.
@@ -130,7 +122,7 @@ class JoinBuffer(StreamTime):
         self._unmatched: dict[BufferedRecord, UnmatchedRecord] = {}
         self._deadlines: list[tuple[int, int, BufferedRecord]] = []  # a heap, by deadline and then by arrival
         self._arrivals = count()
-        self._next_number = self._first_number = self._lowest_number = 0
+        self._next_number = self._first_number = 0
         self._settled: list[tuple[int, bytes, int, int]] = []
         self._changes: list[ChangelogRecords] = []
 
@@ -212,8 +204,7 @@ class JoinBuffer(StreamTime):
             expires_ms, number = heappop(self._expiry)
             if number in self._blocks and self._blocks[number].expires_ms == expires_ms:
                 self._drop(number)
-                if number >= 0:
-                    keys.append(b"%dB" % number)
+                keys.append(b"%dB" % number)
         if keys:
             self._changes.append(ChangelogRecords(keys, [None] * len(keys), max(0, self.next_now_ms)))
 
@@ -343,25 +334,18 @@ class JoinBuffer(StreamTime):
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
-        records = zip([key or b"" for key in keys], values, timestamps, strict=True)
-        for is_block, run in groupby(records, lambda record: record[0].endswith(b"B")):
-            if not is_block:
-                self._restore_singles(list(run))
-                continue
-            for key, value, _ in run:
+        for key, value in zip(keys, values, strict=True):
+            if key and key[:-1].isdigit():  # see `deployment.old_forms` for other keys
                 self._drop(int(key[:-1]))
                 if value is not None:
-                    self._restore_block(_unpack_block(value))
+                    self._restore_block(unpack_block(value))
         self._move_to_disk()
         self.pass_time(max(timestamps))
 
-    def _add_restored(self, block: BufferedBlock) -> None:
+    def _restore_block(self, block: BufferedBlock) -> None:
         if block.records and self._stays_decoded[block.side]:
             _convert(block.records, self._formats[block.side].decode)
         self._add(block)
-
-    def _restore_block(self, block: BufferedBlock) -> None:
-        self._add_restored(block)
         for key, record in zip(block.keys, block.records, strict=True):
             self._insert(block.side, key, record)
         for index, headers in block.unmatched:
@@ -370,34 +354,6 @@ class JoinBuffer(StreamTime):
             if (found := self._find(*position)) is not None:
                 self._unmatched.pop(found, None)
         self._next_number = max(self._next_number, block.number + 1)
-        self._lowest_number = min(self._lowest_number, block.number)
-
-    def _restore_singles(self, stored: list[tuple[Any, ...]]) -> None:
-        """Apply records in the format of earlier releases."""
-        added: tuple[dict[BufferedRecord, bytes], ...] = ({}, {})
-        for name, flagged, timestamp in stored:
-            if flagged is None:
-                continue
-            key, _, rest = name.rpartition(b"@")
-            side, number = int(rest.endswith(b"R")), int(rest[rest.index(b"#") + 1 : -1])
-            flag, value = flagged[:1], flagged[1:]
-            headers, value = _unpack_with_headers(value) if flag == b"!" else ((), value)
-            record = self._find(side, key, timestamp, number)
-            if record is None:
-                record = BufferedRecord(timestamp, number, value)
-                self._insert(side, key, record)
-                added[side][record] = key
-                if flag != b"=":
-                    self.await_match(record, UnmatchedRecord(side, key, headers))
-            elif flag == b"=":  # a record was written a second time only when it was settled
-                self._unmatched.pop(record, None)
-        for side, own in enumerate(added):
-            if own:
-                self._lowest_number -= 1
-                expires_ms = max(map(timestamp_of, own)) + self._keep_ms
-                self._add_restored(
-                    BufferedBlock(self._lowest_number, side, expires_ms, tuple(own.values()), tuple(own))
-                )
 
     def _insert(self, side: int, key: bytes, record: BufferedRecord) -> None:
         records = self.sides[side].setdefault(key, [])

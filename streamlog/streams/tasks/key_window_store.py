@@ -10,9 +10,6 @@ orders the entries of each key by time. The cost of a record therefore does not 
     changelog value    [<state>], or [] if the state is None
 
 Expired entries get no tombstones, because the changelog is trimmed by stream time (see `purge.py`).
-
-Earlier releases wrote one JSON list of all entries under the plain key. These legacy records are still
-restored. The next batch rewrites their entries in the current layout, and then deletes them.
 """
 
 from __future__ import annotations
@@ -20,10 +17,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final
-
-import msgspec
 
 from streamlog.client.serde import Serde
 from streamlog.runtime import new_reentrant_lock
@@ -39,9 +33,8 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.disk import DiskRegion
 
 ENTRY_MARK: Final = b"\xff\x00\xfe@"
-"""Distinguishes the keys of entries from legacy keys. It cannot occur in UTF-8."""
+"""Separates a record's key from the times of an entry. It cannot occur in UTF-8."""
 _ENTRY_KEY: Final = re.compile(b"(.*)" + re.escape(ENTRY_MARK) + rb"(\d+)-(\d+)", re.DOTALL)
-_decode_legacy: Final = msgspec.json.Decoder(list[list[msgspec.Raw]]).decode
 
 Entry = list[Any]
 Slot = tuple[int, int, bytes]
@@ -77,8 +70,6 @@ class KeyWindowStore(StreamTime):
         """The boxed state and the timestamp of each changed entry, until `write` is called."""
         self._removed: dict[bytes, list[Slot]] = {}
         """The slots that the current batch has removed from the index, which readers must still see."""
-        self._legacy: dict[bytes, set[bytes]] = {}
-        """For each key with a legacy record, the entries that exist only in that record."""
         self._lock = new_reentrant_lock()  # protects the index and the committed states from readers
         self.restore_count = 0
 
@@ -124,13 +115,6 @@ class KeyWindowStore(StreamTime):
     def write(self) -> None:
         """Serialize the changes for the changelog. Call this once, after the batch's last change."""
         changed, self._unwritten = self._unwritten, {}
-        for key in self._legacy:
-            for last_ms, _, stored_key in self._index.get(key, ()):
-                if stored_key not in changed:
-                    changed[stored_key] = self._states.entries.get(stored_key), last_ms
-        # These tombstones come last, so that nothing is lost if a write without a transaction is interrupted.
-        changed |= dict.fromkeys(self._legacy, (None, max(self.next_now_ms, 0)))
-        self._legacy = {}
         if changed:
             boxes, timestamps = (list(column) for column in zip(*changed.values(), strict=True))
             self._states.put(None, list(changed), boxes, timestamps)
@@ -194,13 +178,11 @@ class KeyWindowStore(StreamTime):
 
     def records(self, count: int) -> Iterator[ChangelogRecords]:
         """Yield all committed entries for a checkpoint, at most `count` at a time."""
-        if self._legacy:  # the changelog still has these records, so they must still be rewritten
-            yield ChangelogRecords(list(self._legacy), [b"[]"] * len(self._legacy), max(self.now_ms, 0))
-        yield from self._states.records(count)
+        return self._states.records(count)
 
-    def layout(self) -> StoreLayout | None:
-        """Describe a disk store for `adopt`. Return None if legacy records must still be rewritten."""
-        return None if self._legacy else self._states.layout()
+    def layout(self) -> StoreLayout:
+        """Describe a disk store for `adopt`."""
+        return self._states.layout()
 
     def adopt(self, region: DiskRegion, layout: StoreLayout) -> bool:
         """Take the entries of a region like `Store.adopt`, and index their keys."""
@@ -213,47 +195,21 @@ class KeyWindowStore(StreamTime):
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
         self.restore_count += 1
-        records = zip([_ENTRY_KEY.fullmatch(key or b"") for key in keys], keys, values, strict=True)
+        # See `deployment.old_forms` for other keys.
+        entries = [
+            (match, value)
+            for key, value in zip(keys, values, strict=True)
+            if (match := _ENTRY_KEY.fullmatch(key or b""))
+        ]
         with self._lock:
-            for is_legacy, run in groupby(records, lambda record: record[0] is None):
-                if is_legacy:
-                    self._restore_legacy({key or b"": value for _, key, value in run})
-                    continue
-                entries = [
-                    (match[1], (int(match[3]), int(match[2]), match[0]), value)
-                    for match, _, value in run
-                    if match is not None
-                ]
-                for key, slot, _ in entries if self._legacy else ():
-                    self._legacy.get(key, set()).discard(slot[2])
-                self._apply(entries)
+            for match, value in entries:
+                slot = int(match[3]), int(match[2]), match[0]
+                (self._remove_slot if value is None else self._add_slot)(match[1], slot)
+            if entries:
+                stored_keys = [match[0] for match, _ in entries]
+                self._states.restore(stored_keys, [value for _, value in entries], [0] * len(entries))
             self.pass_time(max(timestamps))
             self._evict()
-
-    def _restore_legacy(self, latest: Mapping[bytes, bytes | None]) -> None:
-        entries: list[tuple[bytes, Slot, bytes | None]] = []
-        for key, value in latest.items():
-            for stored_key in self._legacy.pop(key, ()):
-                first, _, last = stored_key.rpartition(b"@")[2].partition(b"-")
-                entries.append((key, (int(last), int(first), stored_key), None))
-            if value is not None:
-                stored_keys = self._legacy[key] = set()
-                for *times, state in _decode_legacy(value):
-                    slot = _slot(key, int(bytes(times[0])), int(bytes(times[-1])))
-                    stored_keys.add(slot[2])
-                    entries.append((key, slot, b"[]" if bytes(state) == b"null" else b"[%b]" % bytes(state)))
-        self._apply(entries)
-
-    def _apply(self, entries: Sequence[tuple[bytes, Slot, bytes | None]]) -> None:
-        """Apply encoded entries and tombstones to the committed state."""
-        for key, slot, value in entries:
-            if value is None:
-                self._remove_slot(key, slot)
-            else:
-                self._add_slot(key, slot)
-        if entries:
-            stored_keys = [slot[2] for _, slot, _ in entries]
-            self._states.restore(stored_keys, [value for _, _, value in entries], [0] * len(entries))
 
     def _evict(self) -> None:
         oldest_ms = self.now_ms - self._keep_ms
@@ -313,6 +269,11 @@ class _Boxed(Format):
     def decode(self, column: Bytes) -> list[Value]:
         states = iter(self._format.decode([data[1:-1] or None for data in column if data is not None]))
         return [None if data is None else [next(states)] for data in column]
+
+
+def changelog_key(key: bytes, first_ms: int, last_ms: int) -> bytes:
+    """Return the key under which an entry is stored."""
+    return _slot(key, first_ms, last_ms)[2]
 
 
 def _slot(key: bytes, first_ms: int, last_ms: int) -> Slot:

@@ -281,7 +281,8 @@ def repartition_topic_was_shared(shop, way):
     copies = 1
     write_recorded(shop.cluster, "shop", {MANIFEST: None, POSITION: None})
     app = shop.app(build)
-    assert [finding.kind for finding in app.plan().findings] == [Kind.SHARED] * 2
+    assert [finding.kind for finding in app.plan().findings] == [Kind.STALE] * 2
+    assert str(app.plan()).count("mixed several steps' records") == 2
     for _ in range(2):
         shop.call(shop.error(app.run, stop_at_end=True), rf"app\.{way}\([^)]*\)", app=app)
     expected = totals(shop.sales * (2 if way == "accept" else 1) + shop.sell())

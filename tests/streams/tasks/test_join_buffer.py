@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from itertools import repeat
 
-import pytest
-
 from streamlog.client.serde import Serde
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks.deadlines import FOREVER
@@ -67,35 +65,6 @@ def compacted(changelog):
     return [one for index, one in enumerate(changelog) if last[one[0]] == index and one[1] is not None]
 
 
-@pytest.mark.parametrize("size", [1, 3, 100])
-def test_changelog_of_an_earlier_release_is_restored_in_any_number_of_parts(size):
-    changelog = [
-        (b"k@#@7#0L", b"?second", 7),
-        (b"k@#@5#0L", b"?first", 5),
-        *((b"k@#@6#%dR" % number, b"=%d" % number, 6) for number in range(12)),
-        (b"other@99000#0R", b"=much later", 99_000),
-        (b"k@#@5#0L", b"=first", 5),
-    ]
-    first = restored(changelog, size, limit_ms=7)
-    for buffer in (first, restored(checkpoint(first), limit_ms=7)):
-        assert len(buffer) == 15
-        assert values(buffer, LEFT) == ["first", "second"]
-        assert values(buffer, RIGHT) == [str(number) for number in range(12)]
-        buffer.catch_up()
-        assert overdue(buffer) == ["second"]
-
-
-def test_record_of_an_earlier_release_stays_settled():
-    changelog = [(b"k@#@5#0L", b"?first", 5), (b"k@#@5#1L", b"?second", 5)]
-    buffer = restored(changelog)
-    buffer.begin()
-    buffer.settle(buffer.sides[LEFT][KEY][0])
-    changelog += finish(buffer) + add(buffer, LEFT, KEY, 5, "third", is_unmatched=True)
-    buffer = restored(changelog)
-    buffer.observe(99_000)
-    assert overdue(buffer) == ["second", "third"]
-
-
 def test_expired_records_are_removed_from_memory_and_from_the_changelog():
     buffer = new_buffer()
     changelog = add(buffer, RIGHT, KEY, 0, "kept", FOREVER)
@@ -123,9 +92,9 @@ def test_batch_is_written_as_few_records_and_rows_without_a_deadline_do_not_keep
 def test_values_of_a_custom_serde_are_converted_only_by_a_restart():
     formats = [format_of(Serde(lambda value: value.upper().encode(), bytes.decode), "value", "nonce")] * 2
     buffer, restarted = (JoinBuffer(formats, KEEP_MS, (KEEP_MS, KEEP_MS)) for _ in range(2))
-    changelog = [(b"k@#@4#0L", b"=OLD", 4), *add(buffer, LEFT, KEY, 5, "new")]
+    changelog = add(buffer, LEFT, KEY, 5, "new")
     restarted.restore(*zip(*changelog, strict=True))
-    assert (values(buffer, LEFT), values(restarted, LEFT)) == (["new"], ["OLD", "NEW"])
+    assert (values(buffer, LEFT), values(restarted, LEFT)) == (["new"], ["NEW"])
 
 
 def test_values_that_never_expire_can_be_on_disk(cluster):

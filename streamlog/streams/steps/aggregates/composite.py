@@ -20,18 +20,17 @@ from streamlog.streams.steps.aggregates.functions import (
     Average,
     Count,
     Min,
+    Sum,
     _AggregateWith,
     _Collect,
     _CountDistinct,
     _Reduce,
-    _Sum,
 )
 from streamlog.streams.steps.aggregates.members import Members, OfMembers
 from streamlog.values.foreign_types import encode_hook
 
 if TYPE_CHECKING:
     from streamlog.record import TopicPartition
-    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 
 Columns = list[list[Value]]
 _NAMES: Final = (
@@ -68,7 +67,7 @@ class Aggregates:
     With several, each partial and each state is a row with one element for each of them.
     """
 
-    earlier_partials: Mapping[TopicPartition, list[tuple[int, Rearrangement]]] = {}
+    earlier_partials: Mapping[TopicPartition, list[tuple[int, Callable[[Partial], Partial]]]] = {}
     """The offsets before which earlier versions have repartitioned partials, each with its conversion."""
 
     def __init__(
@@ -145,7 +144,7 @@ class Aggregates:
         self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}
         """The aggregates whose values are repartitioned in the input's format."""
         self._as_dicts = {part for part in typed if part not in self.sent_typed and not isinstance(part, Min)}
-        self._is_numeric = all(type(part) in (Count, _Sum, Average) for part in self.parts)
+        self._is_numeric = all(type(part) in (Count, Sum, Average) for part in self.parts)
         self._row: Any = tuple if self._is_numeric else list
         """The type of rows. Tuples are cheaper, but only the format for numbers stores them as plain JSON."""
         self._to_dicts = _dict_maker(self.names)

@@ -33,7 +33,10 @@ from streamlog.values.numbers import EXACT
 
 
 def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
-    """Convert a string to the type of the other value, if earlier releases stored that type as a string."""
+    """Convert a string to the type of the other value, if a minimum or maximum before 0.1.0 stored it as one.
+
+    The upgrade of a store cannot do this, because only the next value shows that the string was something else.
+    """
     if type(first) is str and isinstance(other, (Decimal, date, time, timedelta, UUID)):
         return msgspec.convert(first, type(other)), other
     if type(other) is str and type(first) is not str:
@@ -42,16 +45,11 @@ def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
 
 
 def exact_add(first: Value, other: Value) -> Value:
-    try:
-        total = first + other
-    except TypeError:
-        first, other = _same_types(first, other)
-        total = first + other
+    total = first + other
     return EXACT.add(first, other) if type(total) is Decimal else total
 
 
 def exact_subtract(first: Value, other: Value) -> Value:
-    first, other = _same_types(first, other)
     result = first - other
     return EXACT.subtract(first, other) if type(result) is Decimal else result
 
@@ -77,22 +75,16 @@ class Count(Aggregate):
         return reduce_groups(COUNT, groups, count, column)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
-        try:
-            return _totals(groups, count, partials)
-        except TypeError:  # `join` converts Decimals from earlier releases
-            return super().combine_all(groups, count, partials)
+        return _totals(groups, count, partials)
 
     def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
         if states.count(None) == len(states):  # a new window
             return partials
-        try:
-            with localcontext(EXACT):
-                return [
-                    old if new is None else new if old is None else old + new
-                    for old, new in zip(states, partials, strict=True)
-                ]
-        except TypeError:  # `join` converts Decimals from earlier releases
-            return super().join_all(states, partials)
+        with localcontext(EXACT):
+            return [
+                old if new is None else new if old is None else old + new
+                for old, new in zip(states, partials, strict=True)
+            ]
 
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial if state is None else exact_add(state, partial)
@@ -101,7 +93,7 @@ class Count(Aggregate):
         return exact_subtract(state or 0, partial)
 
 
-class _Sum(Count):
+class Sum(Count):
     name = "sum_"
     column = NumberColumn
 
@@ -151,7 +143,7 @@ class Min(_Extreme):
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
             return self.gather_all(groups, count, partials)
-        except TypeError:  # `join` converts values from earlier releases
+        except TypeError:  # `join` decides between values that cannot be compared
             return super().combine_all(groups, count, partials)
 
     def with_members(self, is_table: bool) -> Aggregate:
@@ -170,7 +162,7 @@ class Min(_Extreme):
             return partial if state is None else self.choose(state, partial)
         except TypeError:
             with suppress(TypeError, msgspec.ValidationError):
-                if type(state) is str and type(partial) in (int, float):  # a CSV cell from an earlier release
+                if type(state) is str and type(partial) in (int, float):  # it was a CSV cell
                     state = msgspec.convert(state, float, strict=False)
                 return self.choose(*_same_types(state, partial))
             if self._sample.gives_way(self, state, partial):
@@ -241,7 +233,7 @@ class Average(Aggregate):
         return [exact_subtract(state[0], partial[0]), state[1] - partial[1]]
 
     def result(self, state: list[Any]) -> Value:
-        total = Decimal(state[0]) if type(state[0]) is str else state[0]  # see `_same_types`
+        total = state[0]
         if (
             state[1]
             and type(total) is Decimal
@@ -416,7 +408,7 @@ def sum_(of: Selector = col) -> Aggregate:
     Args:
         of: An expression or a function of the value. Records for which it is None are ignored.
     """
-    return _Sum(of)
+    return Sum(of)
 
 
 def min_(of: Selector = col) -> Aggregate:

@@ -20,7 +20,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
-from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.group_reduce import LISTS, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
@@ -176,7 +175,7 @@ class OfMembers(Aggregate):
 
 
 class DistinctCount(OfMembers):
-    """The number of distinct values in a stream. Earlier releases stored the list of them as the state."""
+    """The number of distinct values in a stream."""
 
     def __init__(self, of: Aggregate, identify: Identify = identity) -> None:
         super().__init__(of)
@@ -200,18 +199,8 @@ class DistinctCount(OfMembers):
         added: list[Partial],
         removed: list[Partial] | None,
     ) -> list[AggregateState]:
-        if list in types_in(states):
-            pairs = zip(states, added, strict=True)
-            added = [[*state, *(new or ())] if type(state) is list else new for state, new in pairs]
-            states = [0 if type(state) is list else state for state in states]
         counts = members.mark(position, added, self._identify)
         return [state + new if state else new or None for state, new in zip(states, counts, strict=True)]
-
-    def result(self, state: AggregateState) -> Value:
-        return len(state) if type(state) is list else state
-
-    def results(self, states: list[AggregateState]) -> list[Value]:
-        return super().results(states) if list in types_in(states) else states
 
 
 class RetractableDistinctCount(OfMembers):

@@ -187,8 +187,7 @@ class SubscriptionSender:
 class SubscriptionJoin:
     """The operator that joins subscriptions with the right table, and emits (version, result).
 
-    It stores [version, left value, timestamp] under [foreign key, key]. Subscriptions that were written by
-    earlier releases have no timestamp.
+    It stores [version, left value, timestamp] under [foreign key, key]. A stored subscription may lack the timestamp.
     """
 
     def __init__(

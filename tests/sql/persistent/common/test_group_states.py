@@ -112,6 +112,7 @@ def test_distinct_counts_that_were_stored_as_lists_continue(tmp_path, monkeypatc
         with monkeypatch.context() as patch, streamlog.open(tmp_path, sync="off") as cluster:
             if is_old:
                 patch.setattr(accumulators.CountDistinct, "with_members", lambda self, is_table: self)
+                patch.setattr("streamlog.streams.deployment.lifecycle.upgrade_forms", lambda *_: [])
                 cluster.sql(f"CREATE STREAM items ({COLUMNS}) WITH (partitions=2)")
                 cluster.sql(f"CREATE TABLE result AS {query}")
             new = [random_row(rng) for _ in range(12 if is_old else 5)]
