@@ -28,6 +28,7 @@ REASONS = {
     "client/cluster/sql.py": "`Cluster.sql` is implemented by `sql`",
     "client/cluster_core.py": "`Cluster.schemas` is implemented by `schemas`",
     "client/declarations/declaration_checks.py": "scheduled and failed jobs are read by code that is built on `Cluster`",
+    "client/declarations/option_edits.py": "expired rows are deleted by `update`, which is built on declarations",
     "client/services/sql_exports.py": "readers of topics run the queries of `sql` that feed them",
     "client/queues/failed_jobs.py": "failed jobs are resent by the code in `connectors` that resends dead letters",
     "client/rows.py": OPTIONAL,

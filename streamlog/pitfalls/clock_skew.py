@@ -4,7 +4,7 @@
 |---------------|----------|------------------|----------------------------------|
 | `advance`     | is moved | real             | real                             |
 | time-machine  | is moved | is moved         | real                             |
-| freezegun     | real     | is moved         | real                             |
+| freezegun     | is moved | is moved         | real                             |
 """
 
 from __future__ import annotations

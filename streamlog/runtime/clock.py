@@ -5,9 +5,8 @@
 2. Times are integer milliseconds. Microseconds are used only to measure latency.
 3. State machines never read a clock; they take `now_ms`. The code that drives them has a `Clock`, and tests
    use a `ManualClock`.
-4. Patching the `time` module, for example with freezegun, does not affect `SystemClock`. Waits take real
-   time, so deadlines must use real time too. Record timestamps also come from the unpatched clock.
-   time-machine replaces the wall clock inside the interpreter, so it does move the timestamps.
+4. Patching the `time` module does not affect `SystemClock`. Waits take real time, so deadlines must use real time
+   too. Only the wall clock follows time-machine, which replaces it inside the interpreter, and freezegun.
 
 Sources: TigerBeetle's time.zig; aioquic's `now` arguments.
 """
@@ -16,6 +15,8 @@ from __future__ import annotations
 
 import sys
 import time
+from functools import partial
+from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
 from streamlog.runtime import platform
@@ -34,6 +35,48 @@ else:
 YIELD_SECONDS: Final = 50e-6
 # Before Python 3.13, `monotonic_ns` advances in steps of 16 ms on Windows.
 _monotonic_ns: Final = _time.perf_counter_ns if platform.IS_WINDOWS else _time.monotonic_ns
+_wall_ns: Final = partial(_time.time_ns)
+"""The wall clock. Hot paths keep this object and call it from C, so `_follow` changes its function in place."""
+_bait = time.time_ns
+"""freezegun replaces each module's references to this function when it starts, and restores them when it stops."""
+
+
+def _frozen_ns() -> int:
+    """Return freezegun's time. Its own `time.time_ns` would give the real time to a thread with a short stack."""
+    api = sys.modules.get("freezegun.api")
+    if api is None or not (factories := api.freeze_factories[-1:]):
+        real_ns: int = _time.time_ns()
+        return real_ns
+    [factory] = factories
+    now = (
+        factory.time_to_freeze if hasattr(factory, "step_width") else factory()
+    )  # a call would make that one tick
+    elapsed = now - api.real_datetime(1970, 1, 1)
+    frozen_ns: int = elapsed // elapsed.resolution * 1_000
+    return frozen_ns
+
+
+def _follow(time_ns: object) -> None:
+    """Let the wall clock follow freezegun if a reference to `time.time_ns` has been replaced."""
+    is_frozen = getattr(time_ns, "__module__", None) == "freezegun.api"
+    if is_frozen != (_wall_ns.func is _frozen_ns):
+        from streamlog.runtime.frozen_dates import protect_modules, restore_imports
+
+        (protect_modules if is_frozen else restore_imports)()
+        _wall_ns.__setstate__((_frozen_ns if is_frozen else _time.time_ns, (), {}, None))  # type: ignore[attr-defined]
+
+
+class _WatchedModule(ModuleType):
+    """This module, which notices freezegun without a check at each call of the clock."""
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        if name == "_bait":
+            _follow(value)
+
+
+sys.modules[__name__].__class__ = _WatchedModule
+_follow(_bait)
 
 
 def give_way() -> None:
@@ -49,11 +92,14 @@ def monotonic_seconds() -> float:
 
 def applications_wall_ms() -> int:
     """Return the time as the application sees it, which a test may have frozen."""
-    return time.time_ns() // 1_000_000
+    return _wall_ns() // 1_000_000
 
 
 def real_wall_ms() -> int | None:
-    """Return the system's real time, which C libraries read, while time-machine is traveling. Otherwise return None."""
+    """Return the system's real time, which C libraries read, while a test has moved the time. Otherwise return None."""
+    if _wall_ns.func is _frozen_ns:
+        now_ns: int = _time.time_ns()
+        return now_ns // 1_000_000
     escape_hatch = getattr(sys.modules.get("time_machine"), "escape_hatch", None)
     if escape_hatch is None:
         return None
@@ -94,7 +140,7 @@ class SystemClock:
 
     __slots__ = ("__weakref__",)
 
-    wall_ns = staticmethod(_time.time_ns)
+    wall_ns = staticmethod(_wall_ns)
     monotonic_ns = staticmethod(_monotonic_ns)
 
     def monotonic_ms(self) -> int:
@@ -104,7 +150,7 @@ class SystemClock:
         return _monotonic_ns() // 1_000
 
     def wall_ms(self) -> int:
-        return _time.time_ns() // 1_000_000
+        return _wall_ns() // 1_000_000
 
 
 class ManualClock:

@@ -26,10 +26,11 @@ from uuid import UUID
 import msgspec
 
 from streamlog.errors import ConfigError
+from streamlog.runtime.frozen_dates import real_class
 from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
 from streamlog.schemas.formats.avro_values import Checkers
 from streamlog.values.class_fields import NO_DEFAULT, fields_of_class, has_fields
-from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, storing_defaults
+from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter, storing_defaults
 from streamlog.values.pydantic_models import decode_hook
 from streamlog.values.shapes import Misfit
 from streamlog.values.text_classes import text_class_name
@@ -126,7 +127,7 @@ class _AvroTypes:
             scale = 9 if places is None else places
             precision = 38 if digits is None else digits + scale if places is None else digits
             return {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
-        if cls in _SCALARS or cls.__module__.startswith("pydantic."):
+        if (cls := real_class(cls)) in _SCALARS or cls.__module__.startswith("pydantic."):
             return _SCALARS.get(cls) or _OF_PYDANTIC.get(cls.__name__)
         if text_class_name(cls):
             return "string"
@@ -223,6 +224,17 @@ def _as_json(checked: Any) -> Any:
     return checked.decode("latin-1") if isinstance(checked, bytes) else checked
 
 
+def _converted(cls: Any, value: Any) -> Any:
+    try:
+        return msgspec.convert(value, cls, dec_hook=decode_hook)
+    except msgspec.ValidationError as error:
+        if "got `FakeDate" not in str(error):
+            raise
+    # Under freezegun, fastavro returns subclasses of `date` and `datetime`, which msgspec rejects.
+    plain = msgspec.to_builtins(value, enc_hook=encode_hook, builtin_types=(bytes, Decimal))
+    return msgspec.convert(plain, cls, dec_hook=decode_hook)
+
+
 def builder(cls: Any) -> Callable[[Any], Any]:
     """Return a function that validates a plain value and creates an instance. Unknown fields are ignored."""
     build: Callable[[Any], Any]
@@ -234,7 +246,7 @@ def builder(cls: Any) -> Callable[[Any], Any]:
             msgspec.json.Decoder(cls, dec_hook=decode_hook)
         except TypeError as error:
             raise unsupported(cls, "avro", error) from None
-        build = storing_defaults(partial(msgspec.convert, type=cls, dec_hook=decode_hook), cls)
+        build = storing_defaults(partial(_converted, cls), cls)
     if not has_fields(cls):
         return build
     names = [field.name for field in fields_of_class(cls)]
@@ -318,6 +330,10 @@ def _mark_times(info: Any, node: Any, definitions: dict[str, Any], seen: set[tup
 
 
 def _text_schema(cls: type) -> dict[str, Any]:
+    if format := {date: "date", datetime: "date-time"}.get(
+        real_class(cls)
+    ):  # freezegun hides them from msgspec
+        return {"type": "string", "format": format}
     if text_class_name(cls) is None:
         raise NotImplementedError  # msgspec then names the type in its own error
     return {"type": "string"}

@@ -67,7 +67,7 @@ class Model:
         return Writer(register(subject, self.candidate), self.parsed(registry).codec())
 
     def earlier_writer(self, registry: Registry, subject: str) -> Writer | None:
-        """Return the writer for a different schema that an earlier release has registered for this model."""
+        """Return the writer for another form of this model's schema that is registered, whose ID stored keys may have."""
         return None
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:

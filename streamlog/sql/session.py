@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from datetime import datetime, time, timedelta
+from datetime import date, datetime, time, timedelta
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -274,6 +274,8 @@ def _parameter(value: Any) -> Any:
         return None
     if isinstance(value, datetime) and type(value) is not datetime:
         value = datetime.combine(value.date(), value.timetz())
+    elif isinstance(value, date) and not isinstance(value, datetime):
+        value = date(value.year, value.month, value.day)
     elif isinstance(value, timedelta):
         value = timedelta(value.days, value.seconds, value.microseconds)
     elif type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Hashable
+from datetime import date, datetime
 from enum import Enum, Flag
 from typing import Any, Final, get_origin
 
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.runtime.frozen_dates import real_class
 from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField, alternatives
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import EXTERNAL, json_form, stable_default
@@ -121,10 +123,12 @@ def _of_msgspec(info: Any, classes: _Classes) -> Accepted:
         return Accepted("map", each(info.key_type, info.value_type), limits=limits)
     if hasattr(info, "fields"):
         return classes.reference(info.cls, lambda: _record(info, classes))
+    if name == "custom" and real_class(info.cls) in (date, datetime):  # freezegun hides them from msgspec
+        name = real_class(info.cls).__name__
     if name == "custom" and is_pydantic(info.cls):
         return _Pydantic(classes).type_of(pydantic_adapter(info.cls).core_schema, {})
     if name == "custom" and (class_name := text_class_name(info.cls)):
-        # The kind stays `any`, because SQL and imports have always been able to write anything to such a field.
+        # The kind stays `any`, because another one would make each stored class with such a field a changed one.
         return Accepted("any", written=STRING, checks=(class_name,))
     return Accepted(_KINDS.get(name, "any"), limits=limits)
 

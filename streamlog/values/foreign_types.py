@@ -8,12 +8,13 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Collection
-from datetime import datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
 import msgspec
 
+from streamlog.runtime.frozen_dates import real_class
 from streamlog.values.class_fields import DATACLASS, PYDANTIC, declared_fields, field_names
 from streamlog.values.text_classes import is_text_instance
 
@@ -36,7 +37,7 @@ def union_members(of_type: Any) -> tuple[Any, ...]:
         return union_members(get_args(of_type)[0])
     if get_origin(of_type) in (Union, UnionType):
         return tuple(member for part in get_args(of_type) for member in union_members(part))
-    return () if of_type is type(None) else (of_type,)
+    return () if of_type is type(None) else (real_class(of_type),)
 
 
 def is_same_class(cls: type, declared: type) -> bool:
@@ -70,7 +71,15 @@ def is_numpy(value: object) -> bool:
 
 
 def python_scalar(value: Any) -> Any:
-    """Return the Python equivalent of a NumPy or pandas scalar, or else the value itself. Missing values are None."""
+    """Return the Python equivalent of a NumPy or pandas scalar or of a subclass of `date`, or else the value itself.
+
+    Missing values are None.
+    """
+    if isinstance(value, date) and type(value) is not date:
+        if not isinstance(value, datetime):
+            return date(value.year, value.month, value.day)
+        if type(value).__module__ == "freezegun.api":
+            return datetime.combine(value.date(), value.timetz())
     if is_numpy(value) and not value.shape:
         if value.dtype.kind in "Mm" and type(value.item()) is int:  # Python has no nanoseconds
             value = value.astype(f"{value.dtype.kind}8[us]")
@@ -117,7 +126,7 @@ def encode_hook(value: Any) -> Any:
         return (value.astype(float) if value.dtype.kind == "f" else value).tolist()
     if (scalar := python_scalar(value)) is not value:
         return scalar
-    if isinstance(value, datetime):  # a subclass, such as a `pandas.Timestamp` with nanoseconds
+    if isinstance(value, (datetime, time)):  # a subclass, such as a `pandas.Timestamp` with nanoseconds
         return value.isoformat()
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 

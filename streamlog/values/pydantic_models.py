@@ -18,6 +18,7 @@ from typing import Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
+from streamlog.runtime.frozen_dates import real_class
 from streamlog.values.class_fields import PYDANTIC, declared_fields
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.numbers import DECODER, ENCODER
@@ -67,6 +68,8 @@ def decode_hook(of_type: Any, value: Any) -> Any:
         return _cached_decoder(of_type, "json")(msgspec.json.encode(value))
     if text_class_name(of_type):
         return parse_text(of_type, value)
+    if (cls := real_class(of_type)) is not of_type:  # the annotation was evaluated under freezegun
+        return msgspec.convert(value, cls)
     return value  # msgspec raises ValidationError unless it is an instance of the type
 
 

@@ -56,16 +56,20 @@ def test_commit_checks_timestamps_against_the_cluster_clock(send):
     "patch",
     [
         nullcontext,
-        lambda: freezegun.freeze_time("2020-01-02"),
         lambda: mock.patch("time.time_ns", return_value=5),
     ],
-    ids=["nothing", "freezegun", "mock"],
+    ids=["nothing", "mock"],
 )
 def test_replacing_functions_of_the_time_module_has_no_effect(patch):
     before = SystemClock().wall_ms()
     with patch(), streamlog.open(":memory:", sync="off") as cluster:
         timestamps = timestamps_of_every_way(cluster)
     assert before <= min(timestamps) <= max(timestamps) <= SystemClock().wall_ms()
+
+
+def test_records_follow_freezegun_in_a_cluster_that_is_already_open():
+    with streamlog.open(":memory:", sync="off") as cluster, freezegun.freeze_time("2020-01-02"):
+        assert timestamps_of_every_way(cluster) == {1_577_923_200_000}
 
 
 def test_records_follow_a_manual_clock():

@@ -1,4 +1,4 @@
-"""Tests that timeouts use the real clock when a test freezes or moves time, for example with freezegun."""
+"""Under freezegun, dates can be written and the wall clock follows it, but timeouts use the real clock."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import asyncio
 import subprocess
 import sys
 import threading
-from datetime import timedelta
+from datetime import date, time, timedelta
+from pathlib import Path
 
 import freezegun
 import pytest
@@ -24,15 +25,44 @@ FROZEN_MS = 1_709_164_800_000
 
 
 @pytest.mark.parametrize("clock", [SystemClock(), MovingClock()], ids=lambda clock: type(clock).__name__)
-def test_clocks_keep_running_and_agree_while_time_is_frozen(clock: Clock) -> None:
+def test_only_the_wall_clock_stops_while_time_is_frozen(clock: Clock) -> None:
     before = clock.monotonic_ns(), clock.wall_ns()
     with freezegun.freeze_time(FROZEN):
         for now_ms, now_ns, before_ns in (
             (clock.monotonic_ms(), clock.monotonic_ns(), before[0]),
             (clock.monotonic_us() // 1_000, clock.monotonic_ns(), before[0]),
-            (clock.wall_ms(), clock.wall_ns(), before[1]),
         ):
             assert before_ns // 1_000_000 <= now_ms <= now_ns // 1_000_000 < before_ns // 1_000_000 + 60_000
+        assert (
+            clock.wall_ms() == clock.wall_ns() // 1_000_000 == in_thread(clock.wall_ms).result() == FROZEN_MS
+        )
+    assert clock.wall_ns() >= before[1]
+
+
+@pytest.mark.parametrize("options", [{}, {"auto_tick_seconds": 1}, {"tz_offset": 5}])
+def test_wall_clock_follows_nested_and_moved_freezes_without_moving_them(options) -> None:
+    wall_ns = SystemClock().wall_ns
+    with freezegun.freeze_time("2020-01-01"), freezegun.freeze_time(FROZEN, **options) as frozen:
+        assert wall_ns() == wall_ns() == FROZEN_MS * 1_000_000
+        frozen.tick(timedelta(milliseconds=1))
+        assert wall_ns() == (FROZEN_MS + 1) * 1_000_000
+
+
+@pytest.mark.parametrize("cls", [date, time])
+def test_subclass_of_a_date_or_time_is_written(cluster: Cluster, cls) -> None:
+    topic = cluster.declare_topic("t", value=list[cls], partitions=2)
+    topic.write([type("Own", (cls,), {})(1, 2, 3)])
+    assert [record.value for record in topic.read()] == [[cls(1, 2, 3)]]
+
+
+def test_program_observes_the_same_as_under_time_machine() -> None:
+    """The first library in a process is active while streamlog is imported, which must have no lasting effect."""
+    results = []
+    for libraries in ("freezegun", "time-machine"), ("time-machine", "freezegun"):
+        command = [sys.executable, Path(__file__).with_name("frozen_program.py"), *libraries]
+        lines = subprocess.run(command, check=True, timeout=120, stdout=subprocess.PIPE).stdout.splitlines()
+        results += lines[: len(lines) // 2], lines[len(lines) // 2 :]
+    assert b"[]" not in results[2] and results == [results[2]] * 4
 
 
 def test_linger_and_timeouts_expire_while_time_is_frozen(cluster: Cluster, single: Topic) -> None:
@@ -45,7 +75,7 @@ def test_linger_and_timeouts_expire_while_time_is_frozen(cluster: Cluster, singl
                 [record] = in_thread(lambda: consumer.poll(10)).result()
                 assert in_thread(lambda: consumer.poll(0.01)).result() == []
                 consumer.commit()
-            assert record.timestamp > FROZEN_MS + 86_400_000, "stamped as all others are"
+            assert (record.timestamp == FROZEN_MS) == frozen
 
 
 def test_advancing_frozen_time_expires_no_timeout(cluster: Cluster, single: Topic) -> None:
@@ -89,17 +119,18 @@ def test_jump_of_the_loop_clock_causes_no_timeout(monkeypatch: pytest.MonkeyPatc
     asyncio.run(wait())
 
 
-def test_real_clock_is_used_if_imported_while_time_is_frozen() -> None:
+def test_timeouts_expire_if_imported_while_time_is_frozen() -> None:
     program = f"""
 import freezegun
 with freezegun.freeze_time("{FROZEN}"):
     import streamlog
     from streamlog.runtime.clock import SystemClock
-    assert SystemClock().wall_ms() > {FROZEN_MS} + 86_400_000
+    assert SystemClock().wall_ms() == {FROZEN_MS}
     before = SystemClock().monotonic_ns()
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")
         assert cluster.consumer_group("billing", ["orders"]).consumer().poll(0.01) == []
     assert SystemClock().monotonic_ns() >= before + 10_000_000
+assert SystemClock().wall_ms() > {FROZEN_MS} + 86_400_000
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -21,9 +21,11 @@ import pytest
 from streamlog import connectors, serde
 from streamlog.client.declarations import declaration_checks, descriptions
 from streamlog.client.declarations.descriptions import declarations_of
+from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import DeserializationError, TopicAlreadyExistsError
+from streamlog.values.descriptions import TEXT, Description
 from tests.laws import stored_classes
 from tests.laws.cells import cells
 from tests.laws.factories import KINDS, dataclass, model
@@ -586,6 +588,13 @@ def test_interrupted_upgrade_of_a_description_is_completed(cluster, monkeypatch,
     assert descriptions.description_of(cluster, "items").columns == expected[0].columns
     declare(cluster, Tight)
     assert declarations_of(cluster, "items") == expected
+
+
+def test_class_is_compared_only_with_a_stored_one_of_its_shape(cluster):
+    declare(cluster, A).write(A(1))
+    stored = Description(TEXT, encoding_of(serde.json(Tight)), "events", True)
+    descriptions.describe(cluster, "items", stored)  # as if it had been declared despite the record
+    declare(cluster, Loose)
 
 
 def test_class_without_a_shape_is_checked_against_plain_json(cluster):

@@ -63,7 +63,7 @@ def test_retention_of_a_kafka_clients_record(
 ):
     producer = pytest.importorskip("confluent_kafka").Producer({"bootstrap.servers": kafka_bootstrap})
     kind = remedy if remedy == "LogAppendTime" else "CreateTime"
-    orders = streamlog_cluster.create_topic("orders", 2, message_timestamp_type=kind)
+    orders = streamlog_cluster.create_topic("orders", 2, retention_ms="7d", message_timestamp_type=kind)
     with warnings_as_errors(*warnings):
         streamlog_clock.advance(before)
         producer.produce(
@@ -75,14 +75,12 @@ def test_retention_of_a_kafka_clients_record(
     assert len(list(orders.read())) == kept
 
 
-@pytest.mark.parametrize(
-    ("days", "warnings", "due"), [(-1, [], 1), (0, [], 1), (1, [WARNING], 1), (10**5, [], 0)]
-)
-def test_job_under_freezegun(jobs, days, warnings, due):
-    with freezegun.freeze_time(PAST), warnings_as_errors(*warnings):
-        jobs.schedule("tasks", b"1", at=in_days(days))
-        jobs.schedule("tasks", b"2", delay="1d")
-    assert drain(jobs, bool).records == due
+def test_freezegun_moves_both_clocks(jobs):
+    with freezegun.freeze_time(PAST) as frozen, warnings_as_errors():
+        jobs.schedule("tasks", b"1", at=in_days(1))
+        assert drain(jobs, bool).records == 0
+        frozen.tick(timedelta(1))
+        assert drain(jobs, bool).records == 1
 
 
 def produce(cluster, **options):
@@ -122,7 +120,7 @@ def test_real_time_is_accepted_at_a_past_date(time_machine, cluster_options, top
 @pytest.mark.parametrize(("before", "after", "warnings"), [(8, 0, [WARNING]), (0, 8, [])])
 def test_retention_under_time_machine(time_machine, before, after, warnings):
     with streamlog.open(":memory:") as cluster, warnings_as_errors(*warnings):
-        orders = cluster.create_topic("orders", 2)
+        orders = cluster.create_topic("orders", 2, retention_ms="7d")
         time_machine.move_to(in_days(before).timestamp())
         produce(cluster)
         time_machine.shift(timedelta(after))
@@ -131,10 +129,10 @@ def test_retention_under_time_machine(time_machine, before, after, warnings):
 
 
 @needs_listener
-@pytest.mark.parametrize(("days", "warnings"), [(0, [WARNING]), (-30, [])])
-def test_retention_under_freezegun(streamlog_cluster, days, warnings):
-    orders = streamlog_cluster.create_topic("orders", 2)
-    with freezegun.freeze_time(PAST), warnings_as_errors(*warnings):
-        produce(streamlog_cluster, timestamp=int(in_days(days).timestamp() * 1000))  # as kafka-python does
+@pytest.mark.parametrize("is_real", [False, True])
+def test_kafka_clients_record_is_kept_under_freezegun(streamlog_cluster, is_real):
+    orders = streamlog_cluster.create_topic("orders", 2, retention_ms="7d")
+    with freezegun.freeze_time(PAST), warnings_as_errors():
+        assert produce(streamlog_cluster, timestamp=0 if is_real else int(PAST.timestamp() * 1000)) is None
         streamlog_cluster.clean()
-    assert not list(orders.read())
+        assert len(list(orders.read())) == 1

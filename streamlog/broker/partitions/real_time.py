@@ -1,4 +1,4 @@
-"""Let Kafka clients write while a test has moved the cluster into the past with time-machine.
+"""Let Kafka clients write while a test has moved the cluster into the past with time-machine or freezegun.
 
 librdkafka and aiokafka's C extension date a record by the real clock, which is then far in the cluster's future.
 """

@@ -297,13 +297,13 @@ class Declaration:
         self._known = known = [] if replaces else self._stored.declarations
         own = msgspec.json.decode(msgspec.json.encode(own), type=Description)
         self.own = own = next((other for other in known if is_same_declaration(other, own)), own)
-        # A class that was stored without its accepted types is recognized by its shape.
-        untyped = [
-            other for other in known if other == own.outline() and own.value and own.value.shape != ANY
-        ]
+        # A stored class with the same shape may be the same class, which another version of a library has described.
+        has_shape = own.value is not None and own.value.shape != ANY
+        similar = [other for other in known if has_shape and other.outline() == own.outline()]
+        untyped = [other for other in similar if other == own.outline()]
         self._replaced = self._stored.descriptions if replaces else untyped
         self.is_first = not (known or replaces)
-        self.earlier = [] if own in known or untyped else known
+        self.earlier = [] if own in known or untyped else similar or known
         self.merged = merged([*known, own])
         if not replaces:
             self._check(self._stored)

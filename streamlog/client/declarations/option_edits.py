@@ -13,8 +13,8 @@ was interrupted. A topic on Apache Kafka is never altered, because it does not s
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime, timezone
 from importlib import import_module
+from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +24,8 @@ from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote, runtime_of
 from streamlog.client.declarations.descriptions import store_option_edits, stored_option_edits
 from streamlog.client.handles import DELETE, Formats
+from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.config import TopicConfig
@@ -132,10 +134,12 @@ class OptionEdits:
         admin_of(cluster).clean()  # whole batches are much faster to delete
         records = import_module("streamlog.client.topics.topic_records")  # tables build on this package
         table = records.TopicRecords(cluster, self._topic, Formats(serde.BYTES, serde.BYTES, True))
-        topic = cluster.topic(self._topic)
-        renew = topic.config["message.timestamp.type"] == "LogAppendTime"  # which rejects False
-        until = datetime.fromtimestamp(expired.stop / 1000, timezone.utc)
-        for key in {record.key for record in topic.read(until=until) if record.value is not None}:
+        renew = (
+            cluster.topic(self._topic).config["message.timestamp.type"] == "LogAppendTime"
+        )  # it rejects False
+        follower = LogFollower(cluster, self._topic)
+        stored = chain.from_iterable(map(records_in, follower.read(stable_ranges(follower.views()[1]))))
+        for key in {record.key for record in stored if record.timestamp in expired}:
             table.updating(key, lambda row: DELETE if row is None else row, None, renew).run()
 
     def _store(self, *, is_applied: bool) -> None:
