@@ -78,6 +78,7 @@ from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import DATA_FILE, device, remove_files
+from streamlog.storage.format_file import FORMAT_NUMBER
 from streamlog.storage.journal_format import JOURNAL_FILE
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import open_journal
@@ -146,6 +147,7 @@ class BrokerCluster:
         self.journal: Journal | None = None
         try:
             directory.announce(incarnation=self.incarnation)
+            is_upgraded = directory.format.number < FORMAT_NUMBER
             self.journal = self._open_journal()
             self.metadata = MetadataLog(
                 self._open_metadata_store(),
@@ -181,6 +183,8 @@ class BrokerCluster:
             raise
         try:
             self._start(opener, is_new)
+            if is_upgraded:
+                self.housekeeping.exempt_stored_groups()
         except BaseException:  # the caller cannot close the cluster, and threads may be running
             with suppress(StreamlogError):  # most likely another error from the same store
                 self.close()

@@ -158,6 +158,12 @@ class Housekeeping:
             with suppress(StreamlogError):  # the next run tries again, and reports a lasting error
                 self.holds.current(list(self._cluster.topics))
 
+    def exempt_stored_groups(self) -> None:
+        """Call that method of `TableHolds`. If it fails, the groups merely hold their tables from now on."""
+        if FLOW_TOPIC in self._cluster.topics:
+            with suppress(StreamlogError):
+                self.holds.exempt_stored_groups()
+
     def save_stalls(self) -> None:
         if self._holds is not None:
             self._holds.save()

@@ -183,7 +183,7 @@ def _can_resume(
 def _unheld_end(
     snapshot: Reader, log_id: int, limits: Limits | None, first_dirty: int, end_offset: int
 ) -> int:
-    """Return the end of the part of a dirty range that no lookup join holds."""
+    """Return the end of the part of a dirty range in which no reader holds the versions."""
     from streamlog.storage.cleaner import unheld_end_offset
 
     if limits is None or limits.versions_offset is None:

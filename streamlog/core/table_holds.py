@@ -3,20 +3,25 @@
     committed offsets + the descriptions of programs --> readers --> without those stalled for 45 days --> holds
 
 1. Every reader holds the tombstones from its committed offset on. A partition without a commit is held whole.
-2. A lookup join also holds the replaced versions. So does a program that computes a table for one.
-3. A reader is stalled while it has unread records and none of its offsets in the table changes.
+2. A consumer group or queue also holds the replaced versions, until they are too large (`excess_bytes`).
+3. A lookup join holds them at any size. So does a program that computes a table for one.
+4. A reader is stalled while it has unread records and none of its offsets in the table changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 STALLED_DAYS_MAX: Final = 45
 """The time without progress after which a hold ends. It is well above the interval of a monthly job."""
 STALLED_MS_MAX: Final = STALLED_DAYS_MAX * 86_400_000
+REPLACED_BYTES_MAX: Final = 1 << 30
+REPLACED_RATIO_MAX: Final = 10
+"""The limits on the replaced rows that a group holds: their size, and their size relative to the live rows."""
 
 Offsets = Mapping[str, Mapping[int, int]]
 """The committed offsets of one group, by topic and partition."""
@@ -60,6 +65,11 @@ class TableReader(msgspec.Struct, frozen=True):
     needs_versions: bool = False
 
     @property
+    def is_group(self) -> bool:
+        """Whether it is a consumer group or a queue, which gives each record to a handler."""
+        return self.kind in ("group", "queue")
+
+    @property
     def key(self) -> str:
         """A unique name. A queue can have the ID of a consumer group."""
         return f"{'queue' if self.kind == 'queue' else 'group'}:{self.group_id}"
@@ -72,11 +82,16 @@ class Stall(msgspec.Struct, frozen=True, array_like=True):
     """The offsets of a reader that is behind, and since when. Fields may only be added at the end, with a default."""
 
     offsets: dict[int, int]
-    since_ms: int
+    since_ms: int | None = None
+    """None if the reader is not behind, and is listed only because of the next field."""
+    keeps_versions: bool = True
+    """False if the hold on versions has ended for as long as the reader stays at these offsets."""
+    has_missed: bool = False
+    """Whether the cleaner has removed unread versions, because of their size or their retention."""
 
     @property
-    def expires_ms(self) -> int:
-        return self.since_ms + STALLED_MS_MAX
+    def expires_ms(self) -> int | None:
+        return None if self.since_ms is None else self.since_ms + STALLED_MS_MAX
 
 
 class Hold(msgspec.Struct, frozen=True):
@@ -85,6 +100,8 @@ class Hold(msgspec.Struct, frozen=True):
     reader: TableReader
     keeps_tombstones: bool
     expires_ms: int | None
+    keeps_versions: bool
+    has_missed: bool = False
 
 
 def version_inputs(programs: Mapping[str, Program]) -> dict[str, set[str]]:
@@ -119,7 +136,7 @@ def readers_by_topic(
         # An edited program keeps its offsets in the topics that it no longer reads.
         topics = program.followed.union(offsets) if program.kind == "group" else program.followed
         for topic in topics:
-            needs_versions = topic in needed.get(group_id, ())
+            needs_versions = program.kind == "group" or topic in needed.get(group_id, ())
             reader = TableReader(
                 program.kind, program.name, group_id, dict(offsets.get(topic, {})), needs_versions
             )
@@ -127,14 +144,32 @@ def readers_by_topic(
     return readers
 
 
-def next_stalls(before: Mapping[str, Stall], behind: Iterable[TableReader], now_ms: int) -> dict[str, Stall]:
-    """Return the stall of each reader that is behind. Committing the same offsets again is no progress."""
+def next_stalls(
+    before: Mapping[str, Stall], readers: Iterable[TableReader], behind: Container[str], now_ms: int
+) -> dict[str, Stall]:
+    """Return the stalls of a table, given the keys of its readers that are behind.
+
+    Committing the same offsets again is no progress.
+    """
     stalls = {}
-    for reader in behind:
-        offsets = {partition: offset for partition, offset in reader.offsets.items() if offset > 0}
+    for reader in readers:
         stall = before.get(reader.key)
-        stalls[reader.key] = stall if stall and stall.offsets == offsets else Stall(offsets, now_ms)
+        if stall is None or stall.offsets != _progress(reader):
+            stall = Stall(_progress(reader))
+        if reader.key in behind:
+            stalls[reader.key] = stall if stall.since_ms is not None else replace(stall, since_ms=now_ms)
+        elif not stall.keeps_versions:
+            stalls[reader.key] = replace(stall, since_ms=None)
     return stalls
+
+
+def with_change(stalls: Mapping[str, Stall], reader: TableReader, **fields: bool) -> dict[str, Stall]:
+    """Return the stalls with other values for a reader's flags, which last until it makes progress."""
+    return {**stalls, reader.key: replace(stalls.get(reader.key) or Stall(_progress(reader)), **fields)}
+
+
+def _progress(reader: TableReader) -> dict[int, int]:
+    return {partition: offset for partition, offset in reader.offsets.items() if offset > 0}
 
 
 def active_holds(
@@ -143,8 +178,16 @@ def active_holds(
     """Return the holds on one table. If the user has set a delete retention, none of them keeps tombstones."""
     holds = []
     for reader in readers:
-        expires_ms = stalls[reader.key].expires_ms if reader.key in stalls else None
-        has_expired = expires_ms is not None and expires_ms <= now_ms
+        stall = stalls.get(reader.key) or Stall({})
+        has_expired = stall.expires_ms is not None and stall.expires_ms <= now_ms
         if not has_expired and (reader.needs_versions or not has_delete_retention):
-            holds.append(Hold(reader, not has_delete_retention, expires_ms))
+            keeps_versions = reader.needs_versions and stall.keeps_versions
+            holds.append(
+                Hold(reader, not has_delete_retention, stall.expires_ms, keeps_versions, stall.has_missed)
+            )
     return holds
+
+
+def excess_bytes(replaced_bytes: int, live_bytes: int, *, is_store_full: bool) -> int:
+    """Return the size by which the replaced rows that a group holds exceed their limit. Its hold ends above 0."""
+    return replaced_bytes - (0 if is_store_full else max(REPLACED_BYTES_MAX, REPLACED_RATIO_MAX * live_bytes))

@@ -561,6 +561,13 @@ class Environment:
     def _refuse_write(self, *_: object) -> NoReturn:
         raise ReadOnlyError(f'{self.location} is open read-only (mode="r")', path=self.location)
 
+    def is_full(self) -> bool:
+        """Return whether the size limit or the disk leaves no space for a normal write."""
+        pages_max = self._live_pages_max[0]
+        if pages_max and live_pages(self._live_engine().stat()) > pages_max:  # type: ignore[arg-type]
+            return True
+        return filesystem.is_full(self.location, os.path.join(self.location, filesystem.DATA_FILE))
+
     def _check_free_space(self, reclaiming: bool) -> None:
         """Keep normal writes from using the space that is reserved for deletions.
 

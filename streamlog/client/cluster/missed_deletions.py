@@ -1,18 +1,19 @@
-"""Warn a consumer group that returns to a table after compaction may have removed its unread tombstones.
+"""Warn a consumer group or queue that returns to a table after its hold has lost records.
 
-A removed tombstone leaves only a gap in the offsets, as a replaced row does. A gap is therefore reported if the group
-has been away for long enough that a tombstone could expire, and no hold has prevented that.
+The cleaner notes when it removes versions that a group holds. A removed tombstone leaves only a gap in the offsets,
+as a replaced row does. A gap is therefore reported if the group has been away for long enough that a tombstone could
+expire, and no hold has prevented that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog import pitfalls
-from streamlog.client.cluster_core import runtime_of
+from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.declarations.holds import end_of_hold, is_table
 from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
@@ -20,10 +21,13 @@ from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
 from streamlog.errors import StreamlogError
+from streamlog.pitfalls.missed_changes import warn_of_missed_changes
+from streamlog.record import TopicPartition
+from streamlog.storage.checkpoints import load_compacted_end
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
     from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import TopicPartition
 
 _REMEDY: Final = (
     "The group continues. If it keeps a copy of the table, remove the keys that the table's `items()` lacks"
@@ -35,6 +39,7 @@ def check_deletions(
 ) -> None:
     """Check one topic of a group that is about to resume from its committed offsets."""
     with suppress(StreamlogError):  # the consumer itself waits for leaders, and reports lasting errors
+        check_changes(cluster, "group", group_id, topic, lambda: offsets)
         if _may_have_missed_deletions(cluster, group_id, topic, offsets):
             message = (
                 "compaction has removed records that the group had not read, which may include deletions: "
@@ -42,6 +47,35 @@ def check_deletions(
             )
             subject = f"group {group_id!r} on table {topic!r}"
             pitfalls.warn("records-missed", subject, message, count=0, remedy=_REMEDY)
+
+
+def check_changes(
+    cluster: ClusterClients,
+    kind: str,
+    name: str,
+    topic: str,
+    committed: Callable[[], Mapping[TopicPartition, int]],
+) -> None:
+    """Warn if the cleaner has removed unread versions of a directory's table that a group or queue has held."""
+    backend = cast("LogBackend", backend_of(cluster))
+    with suppress(StreamlogError):
+        if not backend.topic_config(topic).compacts:
+            return
+        numbers = range(len(backend.topic(topic).partitions))
+        offsets = committed()
+        places = [TopicPartition(topic, number) for number in numbers]
+        if any(
+            _compacted_end(backend, tp) > offsets.get(tp, 0) for tp in places
+        ):  # finding holds takes longer
+            holds = admin_of(cluster).holds([topic]).get(topic, [])
+            if any(hold.has_missed and hold.reader.key == f"{kind}:{name}" for hold in holds):
+                warn_of_missed_changes(kind, name, topic)
+
+
+def _compacted_end(backend: LogBackend, tp: TopicPartition) -> int:
+    partition = backend.partition(*tp)
+    with backend.leader_of(partition).reader.open(partition)[1] as snapshot:
+        return load_compacted_end(snapshot, partition.log_id)
 
 
 def _may_have_missed_deletions(

@@ -66,12 +66,16 @@ def describe_holds(cluster: ClusterClients, topics: Iterable[str]) -> dict[str, 
         if not error.retriable:
             raise
         return {}  # the rest of a description is most needed while brokers are down
-    return {topic: [_summary(hold) for hold in holds] for topic, holds in found.items() if holds}
+    summaries = {
+        topic: [_summary(hold) for hold in holds if hold.keeps_tombstones or hold.keeps_versions]
+        for topic, holds in found.items()
+    }
+    return {topic: holds for topic, holds in summaries.items() if holds}
 
 
 def _summary(hold: Hold) -> dict[str, Any]:
     reader = hold.reader
-    keeps = ["tombstones"] * hold.keeps_tombstones + ["versions"] * reader.needs_versions
+    keeps = ["tombstones"] * hold.keeps_tombstones + ["versions"] * hold.keeps_versions
     if hold.expires_ms is None:
         state = "up to date"
     else:

@@ -17,6 +17,7 @@ import msgspec
 
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
+from streamlog.cluster.holds.held_sizes import HeldSizes
 from streamlog.cluster.holds.moved_keys import MovedKeys
 from streamlog.cluster.holds.stalled_holds import StalledHolds
 from streamlog.cluster.holds.survey import (
@@ -28,7 +29,9 @@ from streamlog.cluster.holds.survey import (
     read_catalogue,
 )
 from streamlog.cluster.partition_cleaning import ReadersUnknownError
+from streamlog.core.table_holds import with_change
 from streamlog.errors import DiskFullError, StoreFullError, StreamlogError
+from streamlog.pitfalls.missed_changes import warn_of_missed_changes
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
 
 if TYPE_CHECKING:
@@ -36,7 +39,7 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.table_holds import Hold
+    from streamlog.core.table_holds import Hold, TableReader
 
 
 class Limits:
@@ -44,7 +47,7 @@ class Limits:
 
     Attributes:
         end_offset: The offset up to which these limits are known.
-        versions_offset: The first record that a lookup join has not read, or None if there is no such join.
+        versions_offset: The first record that a reader of all versions has not read, or None if there is none.
         expires_tombstones: Whether tombstones must expire even after `versions_offset`.
         overdue_ms: The timestamp before which `max.compaction.lag.ms` overrides all holds.
     """
@@ -57,7 +60,7 @@ class Limits:
         )
         self.end_offset = end_offset
         self.versions_offset = min(
-            (hold.reader.offset(number) for hold in holds if hold.reader.needs_versions), default=None
+            (hold.reader.offset(number) for hold in holds if hold.keeps_versions), default=None
         )
         self.expires_tombstones = not all(hold.keeps_tombstones for hold in holds)
         self.overdue_ms = replica.home.clock.wall_ms() - replica.config.max_compaction_lag_ms
@@ -80,6 +83,7 @@ class TableHolds:
         self._stored = load_stalls(cluster.metadata.environment)
         self.stalls = dict(self._stored)
         self.stalled = StalledHolds(cluster)
+        self.sizes = HeldSizes(cluster)
 
     def start_run(self, *, is_short: bool, is_vacuum: bool) -> RunLimits:
         return RunLimits(self, is_short, is_vacuum)
@@ -101,6 +105,21 @@ class TableHolds:
     def current(self, topics: Iterable[str]) -> dict[str, list[Hold]]:
         """Return the holds on those topics that are tables, and note which of their readers are behind."""
         return self.survey().all_holds(topics, self.stalls)
+
+    def note(self, topic_id: str, reader: TableReader, **flags: bool) -> None:
+        """Set flags of a reader's `Stall`."""
+        self.stalls[topic_id] = with_change(self.stalls.get(topic_id, {}), reader, **flags)
+
+    def exempt_stored_groups(self) -> None:
+        """Let the groups and queues of an earlier storage format hold versions only from their next commit.
+
+        Nothing has ever reported an abandoned one, which would otherwise suddenly stop the compaction of its tables.
+        """
+        for topic, holds in self.current(list(self.cluster.topics)).items():
+            for hold in holds:
+                if hold.reader.is_group:
+                    self.note(self.cluster.topic(topic).topic_id, hold.reader, keeps_versions=False)
+        self.save()
 
     def save(self) -> None:
         """Store the stalls if they have changed."""
@@ -156,6 +175,12 @@ class RunLimits:
             self._limits = {}
         holds = [] if self._is_vacuum else survey.holds(table, self._holds.stalls)
         replicas = [replica for replica in _replicas(broker, table) if replica in self._ends]
+        if oversized := self._holds.sizes.oversized(table, replicas, holds, self._is_short):
+            for reader in oversized:
+                self._holds.note(table.topic_id, reader, keeps_versions=False, has_missed=True)
+                warn_of_missed_changes(reader.kind, reader.name, table.name)
+            self._holds.save()
+            holds = survey.holds(table, self._holds.stalls)
         self._holds.stalled.check(table, replicas, holds, self._is_short)
         moved = MovedKeys(self._cluster, table, replicas, self._is_short)
         for replica in replicas:

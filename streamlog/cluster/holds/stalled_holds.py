@@ -35,7 +35,7 @@ class StalledHolds:
         now_ms = self._cluster.runtime.clock.wall_ms()
         for hold in holds:
             reader = hold.reader
-            if hold.expires_ms is None or not reader.needs_versions:
+            if hold.expires_ms is None or not hold.keeps_versions:
                 continue
             since_ms = hold.expires_ms - STALLED_MS_MAX
             for replica in replicas:
@@ -68,7 +68,8 @@ def _warn(table: str, hold: Hold, days: int) -> None:
     from shlex import quote
 
     reader = hold.reader
-    command = f"streamlog streams delete {quote(reader.name)}"
+    noun = {"group": "groups", "queue": "queues"}.get(reader.kind, "streams")
+    command = f"streamlog {noun} delete {quote(reader.name)}"
     if reader.kind == "query":
         command = f"streamlog sql {quote(f'TERMINATE {reader.name}')}"
     message = (

@@ -144,7 +144,7 @@ class Survey:
                 tp: view.start_offset for tp, view in queue.partitions.items() if view.topic_id in topic_ids
             }
             for topic, offsets in _by_topic(starts).items():
-                readers.setdefault(topic, []).append(TableReader("queue", name, name, offsets))
+                readers.setdefault(topic, []).append(TableReader("queue", name, name, offsets, True))
         return readers
 
     def all_holds(self, topics: Iterable[str], stalls: Stalls) -> dict[str, list[Hold]]:
@@ -161,9 +161,9 @@ class Survey:
         if self._readers is None:
             self._readers = self._find_readers()
         readers = self._readers.get(table.name, [])
-        behind = [reader for reader in readers if self._is_behind(reader, table)]
+        behind = {reader.key for reader in readers if self._is_behind(reader, table)}
         current = stalls[table.topic_id] = table_holds.next_stalls(
-            stalls.get(table.topic_id, {}), behind, now_ms
+            stalls.get(table.topic_id, {}), readers, behind, now_ms
         )
         return table_holds.active_holds(
             readers, current, now_ms, has_delete_retention=self._has_delete_retention(table)

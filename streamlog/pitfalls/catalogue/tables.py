@@ -52,8 +52,9 @@ PITFALLS: Final = (
     ),
     Pitfall(
         "hold-stalled",
-        "A lookup join that has made no progress for a week keeps compaction from removing a table's replaced rows.",
-        "Run it again, or release its hold with `streamlog streams delete NAME` or `TERMINATE name`.",
+        "A group, queue or lookup join that has made no progress for a week keeps compaction from removing a "
+        "table's replaced rows.",
+        "Run it again, or release its hold by deleting it. The message has the command.",
     ),
     Pitfall(
         "table-too-large",

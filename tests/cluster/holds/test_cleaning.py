@@ -27,6 +27,7 @@ from tests.cluster.holds.tables import (
 from tests.support.waiting import until
 
 BOTH = {"tombstones", "versions"}
+HOLDING_VERSIONS = (group, queue, lookup)
 DELETIONS = {
     group: lambda cluster: cluster.consumer_group("reader").delete(),
     queue: lambda cluster: cluster.share_group("reader").delete(),
@@ -46,13 +47,13 @@ def test_reader_holds_from_its_first_run_until_it_catches_up_or_is_deleted(price
     prices.reopen()
     prices.change()
     prices.wait()
-    assert prices.kept == (BOTH if read is lookup else {"tombstones"})
+    assert prices.kept == (BOTH if read in HOLDING_VERSIONS else {"tombstones"})
     assert prices.holders() == ["reader"]
     if is_deleted:
         DELETIONS[read](prices.cluster)
     else:
         read(prices)
-    prices.wait("25h" if read is lookup else 0)
+    prices.wait("25h" if read in HOLDING_VERSIONS else 0)
     assert not prices.kept
 
 
@@ -126,7 +127,8 @@ def test_only_progress_renews_a_hold(prices, step):
     with prices.cluster.consumer(group_id="reader", enable_auto_commit=False) as consumer:
         consumer.commit({("prices", 0): 1 + step})
     prices.wait("30d")
-    assert prices.kept == ({"tombstones"} if step else set())
+    assert prices.holders() == ["reader"] * step
+    assert ("versions" in prices.kept) == bool(step)
 
 
 def test_markers_and_aborted_records_do_not_put_a_reader_behind(prices):
@@ -158,13 +160,13 @@ def test_option_that_the_user_has_set_wins(prices, option, place, read):
     prices.reopen()
     prices.change()
     prices.wait("23h")
-    assert prices.kept == (BOTH if read is lookup else {"tombstones"})
+    assert prices.kept == BOTH
     prices.wait("2h")
     if option == "max_compaction_lag_ms":
         assert prices.stored("edited") == [3]
         prices.wait()
     assert prices.stored("deleted") == []
-    assert prices.kept == ({"versions"} if (read, option) == (lookup, "delete_retention_ms") else set())
+    assert prices.kept == ({"versions"} if option == "delete_retention_ms" else set())
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -198,7 +200,7 @@ def test_retention_and_delete_records_win(prices):
     assert list(prices.table.read()) == []
 
 
-@pytest.mark.parametrize("read", [group, lookup])
+@pytest.mark.parametrize("read", [function_sink, lookup])
 def test_vacuum_wins_and_compacting_to_the_end_does_not(prices, read):
     read(prices)
     prices.clock.set_wall_ms(prices.clock.wall_ms() - 25 * 3_600_000)  # a vacuum uses the real clock
@@ -229,11 +231,11 @@ def test_closing_cleans_only_what_has_been_read(prices):
 
 
 def test_background_cleaner_removes_a_tombstone_once_it_is_read(prices):
-    group(prices)
+    function_sink(prices)
     prices.change()
     prices.wait()
     prices.table.alter_config(min_cleanable_dirty_ratio=1.0)
-    group(prices)
+    function_sink(prices)
 
     def is_removed():
         prices.clock.advance("10m")
@@ -288,7 +290,7 @@ def test_table_whose_reader_keeps_up_is_as_small_as_a_compacted_topic(prices, re
 def test_running_join_does_not_miss_the_aborted_records_that_it_has_released(prices, caplog):
     def catch_up():
         prices.cluster.sql.run(stop_at_end=True)
-        ends = {partition.topic_partition: partition.high_watermark for partition in prices.table}
+        ends = {partition.topic_partition: partition.high_watermark for partition in prices.table.partitions}
         until(lambda: ends.items() <= prices.cluster.consumer_group("priced").offsets().items())
 
     prices.cluster.sql(

@@ -15,7 +15,7 @@ def test_deleted_rows_stay_deleted_after_partitions_are_added(prices, options, c
     prices.table.add_partitions(5)
     prices.clock.advance(1)
     moved = {key for key in keys if prices.table.write(None, key=key).partition != before[key]}
-    assert sum(partition.high_watermark for partition in prices.table) == 2 * len(keys)
+    assert sum(partition.high_watermark for partition in prices.table.partitions) == 2 * len(keys)
     prices.seal()
     prices.wait()
     prices.cluster.close()

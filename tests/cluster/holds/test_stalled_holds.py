@@ -11,7 +11,7 @@ from streamlog.cli import main
 from streamlog.cluster import closing_cleanup
 from streamlog.errors import TopologyChangedError
 from streamlog.streams.running.main_loop import opened
-from tests.cluster.holds.tables import group, lookup, query
+from tests.cluster.holds.tables import function_sink, group, lookup, query, queue
 from tests.streams.remedies.shop import quoted
 from tests.streams.scenes import warned
 
@@ -44,7 +44,9 @@ def test_group_is_warned_if_it_has_missed_deletions(prices, read, pause, options
     group(prices)
     prices.change()
     prices.wait(pause)
+    prices.wait("25h" if misses else 0)  # a tombstone's day starts when the hold on versions has ended
     prices.reopen()
+    assert set(warned()) <= {"hold-stalled"}
     records = read(prices)
     assert {record.key: record.value for record in records}["edited"] == 3
     assert any(record.value is None for record in records) != misses
@@ -97,7 +99,7 @@ def sql_lookup(prices):
     prices.reopen()
 
 
-@pytest.mark.parametrize("reader", [lookup, sql_lookup])
+@pytest.mark.parametrize("reader", [lookup, sql_lookup, group, queue])
 def test_hold_on_versions_is_reported_after_a_week(prices, reader):
     reader(prices)
     prices.change()
@@ -114,10 +116,10 @@ def test_hold_on_versions_is_reported_after_a_week(prices, reader):
     assert (prices.holders(), prices.kept) == ([], set())
 
 
-@pytest.mark.parametrize("reader", [lookup, group])
+@pytest.mark.parametrize("reader", [lookup, group, function_sink])
 def test_hold_that_keeps_no_versions_is_not_reported(prices, reader):
     reader(prices)
-    for key in "abcd" if reader is lookup else "aaaa":
+    for key in "aaaa" if reader is function_sink else "abcd":
         prices.table.write(1, key=key)
     prices.wait("8d")
     assert (prices.holders(), warned()) == (["reader"], {})

@@ -10,7 +10,6 @@ import pytest
 import streamlog
 from streamlog.cli import main
 from streamlog.client.declarations.holds import describe_holds
-from streamlog.cluster.sharing.calls import CALLS
 from tests.cluster.holds.tables import lookup, queue
 from tests.support.backend_kinds import cluster_of_kind
 from tests.support.sharing import open_guest
@@ -29,19 +28,6 @@ def test_owner_guest_and_reader_find_the_same_holds(prices, read):
     prices.cluster.close()
     with streamlog.open(prices.path, mode="r") as reader:
         assert describe_holds(reader, reader.topics) == expected
-
-
-def test_guest_of_an_earlier_release_reports_no_holds_and_warns_of_moved_keys(prices, monkeypatch, caplog):
-    monkeypatch.delitem(CALLS, "holds")
-    lookup(prices)
-    for number in range(20):
-        prices.table.write(1, key=str(number))
-    prices.table.add_partitions(5)
-    prices.reopen(shared=True)
-    with open_guest(prices.path) as guest:
-        assert describe_holds(guest, ["prices"]) == {}
-        guest.topic("prices").write(None, key=b"1")
-    assert "tombstones-miss-values" in caplog.text
 
 
 def test_commands_name_the_reader(prices, capsys):

@@ -1,0 +1,78 @@
+"""Recognize the spellings of a declared table's key from its description, in a process that lacks its class.
+
+Other writers may store 42 as `042`, or JSON with spaces. `Topic.get` compares such keys after decoding them, and this
+module treats two keys as equal only if `get` does, because compaction then removes the older one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, timezone
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+import msgspec
+
+from streamlog.values.descriptions import Encoding
+from streamlog.values.identity import identity
+from streamlog.values.keys import KEY_ENCODER, text_of, value_of
+
+Keys = Sequence[bytes | None]
+Identities = Callable[[Keys], Keys]
+"""Returns the same bytes for equal keys. A key that cannot be decoded is returned unchanged."""
+
+_UNREADABLE: Final = (ValueError, ArithmeticError, msgspec.DecodeError, RecursionError)
+_TEXT_KEYS: Final[dict[str, tuple[Callable[[str], object], bytes]]] = {
+    "long": (int, rb"0|-?[1-9]\d*"),
+    "uuid": (UUID, rb"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"),
+    "date": (date.fromisoformat, rb"\d{4}-\d\d-\d\d"),
+}
+"""The parser of each type of text, and the pattern of the spelling that `Topic.write` stores."""
+_JSON_TYPES: Final[dict[str, type]] = {"decimal": Decimal, "timestamp": datetime, "double": float}
+_decode_json: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(text.encode())).decode
+
+
+def key_identities(encoding: Encoding | None) -> Identities | None:
+    """Return the function that identifies the keys of an encoding, or None if only equal bytes are equal keys."""
+    if encoding is None or encoding.window_ms is not None:
+        return None
+    kind = encoding.shape.kind
+    if encoding.format == "text" and kind in _TEXT_KEYS:
+        parse, plain = _TEXT_KEYS[kind]
+        return partial(_of_texts, parse, re.compile(plain).fullmatch)
+    if encoding.format != "json":
+        return None
+    if kind in _JSON_TYPES:
+        return partial(_of_all, partial(_of_scalar, msgspec.json.Decoder(_JSON_TYPES[kind]).decode))
+    return partial(_of_all, lambda key: KEY_ENCODER.encode(_decode_json(key)))
+
+
+def _of_all(identify: Callable[[bytes], bytes], keys: Keys) -> Keys:
+    identities = []
+    for key in keys:
+        try:
+            identities.append(key and identify(key))
+        except _UNREADABLE:
+            identities.append(key)
+    return identities
+
+
+def _of_texts(parse: Callable[[str], object], is_plain: Callable[[bytes], object], keys: Keys) -> Keys:
+    return keys if all(map(is_plain, filter(None, keys))) else _of_all(partial(_of_text, parse), keys)
+
+
+def _of_text(parse: Callable[[str], object], key: bytes) -> bytes:
+    row = value_of(key) if key[:1] == b"{" else None  # an import writes keys such as {"id":7}
+    text = str(*row.values()) if isinstance(row, dict) and len(row) == 1 else text_of(key).decode()
+    return str(parse(text)).encode()
+
+
+def _of_scalar(decode: Callable[[bytes], Any], key: bytes) -> bytes:
+    value = decode(key)
+    if isinstance(value, Decimal):
+        return identity(value) if value.is_finite() else key
+    is_aware = isinstance(value, datetime) and value.tzinfo is not None
+    return KEY_ENCODER.encode(value.astimezone(timezone.utc) if is_aware else value)
