@@ -374,6 +374,16 @@ def is_own_thread() -> bool:
     return threading.current_thread().name.startswith("streamlog-")
 
 
+def live_threads() -> list[threading.Thread]:
+    """Return the threads that are alive, like `threading.enumerate`.
+
+    No thread can end during that call, so a finalizer that interrupts it must not wait for one. The turn lock
+    only serves to tell `interrupts_lock_holder` so.
+    """
+    with ThreadedRuntime().turn_lock():
+        return threading.enumerate()
+
+
 def may_be_interrupt(error: BaseException) -> bool:
     """Return whether an exception may come from a signal handler, and so must propagate to the caller.
 
