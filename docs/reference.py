@@ -314,6 +314,7 @@ ADVICE = {
     "TopologyChangedError": (
         "The message describes the change. Rename the store, or rebuild it with `app.reset(name)`."
     ),
+    "RowConflictError": "Run the transaction again, including its calls of `get`.",
     "TransactionAbortableError": (
         "Retry in a new transaction. A failed `commit()` has already aborted this one, as has leaving the "
         "`with` block with an exception. Otherwise call `abort()` first."

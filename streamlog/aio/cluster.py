@@ -64,7 +64,6 @@ from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
-from streamlog.client.row_reads import adopt_reads
 from streamlog.client.services.internals import (
     AsyncCluster,
     backend_of,
@@ -874,10 +873,8 @@ class Topic(TopicInfo[K, V]):
                 return attempt(records.rows.get, key, default)
             except NeedsThread:
                 pass
-        context = copy_context()  # it identifies the task's `process` worker
-        value = await self._workers.submit(partial(context.run, self._blocking.get, key, default), waits=True)
-        adopt_reads(context)
-        return value
+        context = copy_context()  # it identifies the task's transaction and its `process` worker
+        return await self._workers.submit(partial(context.run, self._blocking.get, key, default), waits=True)
 
     async def items(
         self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
@@ -988,7 +985,7 @@ class Topic(TopicInfo[K, V]):
                 value, key=key, start=start, end=end, latest=latest, skip_resent=skip_resent
             )
 
-        return await asyncio.shield(self._workers.submit(make, waits=True))
+        return await asyncio.shield(self._workers.submit(partial(copy_context().run, make), waits=True))
 
     async def delete(self) -> None:
         """Delete the topic and its records."""

@@ -24,8 +24,14 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.handover import Handover
-from streamlog.client.groups.processing import Outputs, ProcessRun, ProcessWorker, collecting_yields
-from streamlog.client.groups.worker import NextAttempt
+from streamlog.client.groups.processing import (
+    Outputs,
+    ProcessRun,
+    ProcessWorker,
+    collecting_yields,
+    handler_call,
+)
+from streamlog.client.groups.worker import NextAttempt, PollEnded
 from streamlog.errors import InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -101,18 +107,24 @@ def _is_generator_class(cls: type) -> bool:
 
 
 async def _result_of(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a handler of any kind, and return its result or a list of what it yields."""
-    result = function(*arguments)
-    if type(result) is CoroutineType or isinstance(result, Awaitable):
-        result = await result
-    if not _is_generator_class(result.__class__):
-        return result
-    with collecting_yields(arguments[0]) as results:
-        if isinstance(result, Generator):
-            for output in result:
+    """Call a handler of any kind in its own task, and return its result or a list of what it yields."""
+    handler_call.set(call := [arguments[0]])
+    try:
+        result = function(*arguments)
+        if type(result) is CoroutineType or isinstance(result, Awaitable):
+            result = await result
+        return await _yields_of(result, call[0]) if _is_generator_class(result.__class__) else result
+    finally:
+        call.clear()
+
+
+async def _yields_of(generator: Any, record: Record) -> list[Any]:
+    with collecting_yields(record) as results:
+        if isinstance(generator, Generator):
+            for output in generator:
                 results.append(output)
         else:
-            async for output in result:
+            async for output in generator:
                 results.append(output)
     return results
 
@@ -151,7 +163,16 @@ class LoopProcessWorker(ProcessWorker):
 
     async def outputs_of(self, record: Record) -> Outputs:
         """Call the handler, and return its outputs."""
-        result = await self._handover.call(partial(_result_of, self._handler, record))
+        try:
+            result = await self._handover.call(partial(_result_of, self._handler, record))
+        except (asyncio.CancelledError, KeyboardInterrupt, SystemExit, GeneratorExit):
+            raise
+        except BaseException:
+            if not self._must_rerun:
+                raise
+            raise PollEnded from None  # a task group wraps it
+        if self._must_rerun:
+            await self._handover.to_thread()  # `_accept` will raise PollEnded, and cannot move to the thread
         if self._handover.is_in_loop:
             try:
                 return attempt(self._run.serialized, self.buffer_of, record, result)

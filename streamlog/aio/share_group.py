@@ -34,7 +34,7 @@ from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.record_serdes import needs_record
 from streamlog.client.scheduling.schedule import PAGE_JOBS
 from streamlog.client.signatures import typed_as
-from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 
@@ -125,7 +125,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
         If the call is cancelled, the job may still be stored.
         """
-        warn_if_in_transaction("schedule()", name_of(topic))
+        check_outside_transaction("schedule()", name_of(topic))
         return await self._call(
             lambda group: schedule_untraced(
                 group,

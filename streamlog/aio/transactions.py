@@ -90,7 +90,6 @@ class Transaction(NeedsAsyncWith):
             producer._transaction = self
             await producer._wait_for_transitions()
             await self._begin()
-            queue.sent_keys.take_recent_reads()
         except BaseException as error:
             await self._undo_begin(entry, error)
             raise

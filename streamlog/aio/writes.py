@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
     from streamlog.aio.waiting import Workers
     from streamlog.client.producing.producer_batch import SendFuture
-    from streamlog.client.row_reads import RowRead
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topics.topic_records import TopicRecords
     from streamlog.record import HeadersLike, Record, RecordMetadata
@@ -66,7 +65,6 @@ class _Write(Struct):
     partition: int | None
     timestamp: int | datetime | None
     record: Record | None = None
-    read: RowRead | None = None
     sent: SendFuture | None = None
     """The record's place in a shared batch."""
     metadata: RecordMetadata | None = None
@@ -81,7 +79,7 @@ class _Write(Struct):
                 self.error = error
 
     def prepare(self) -> None:
-        self.record, self.read = self.records.prepared(*self.contents)
+        self.record = self.records.prepared(*self.contents)
 
     def finish(self) -> None:
         if self.sent is not None:
@@ -93,8 +91,6 @@ class _Write(Struct):
         assert self.record is not None
         if self.metadata is None:
             self.metadata = self.records.store(self.record, self.partition, self.timestamp)
-        if self.read is not None:
-            self.records.rows.check_written(self.read, self.record, self.metadata)
 
 
 class WriteQueue:

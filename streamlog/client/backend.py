@@ -321,10 +321,13 @@ class RemoteBackend(Backend, Protocol):
 
 
 class CommittedRows(Protocol):
-    """The rows of tables that the transactions of one connection have committed."""
+    """The rows of tables that one connection has written or committed."""
 
-    def take_rows(self, topic: str) -> Iterable[tuple[str, int, int, bytes]]:
-        """Yield and remove the topic, partition, offset and key of each row of a table."""
+    def take_rows(self, topic: str) -> Iterable[tuple[str, int, int, bytes | None]]:
+        """Yield and remove the topic, partition, offset and key of each row of a table. None represents any key."""
+
+    def ignored(self) -> AbstractContextManager[None]:
+        """Let the caller get offsets without waiting until they include the commits."""
 
 
 class Directory(Protocol):

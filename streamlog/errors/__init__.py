@@ -8,7 +8,7 @@ StreamlogError
                        UnknownNameError, IllegalStateError, ReentrantCallError, ForeignThreadError,
                        DamagedFileError, UnsupportedOperationError
   producer, consumer   DeliveryError, BufferExhaustedError, ProducerBusyError, CommitFailedError,
-                       NoOffsetForPartitionError, LogTruncationError
+                       NoOffsetForPartitionError, LogTruncationError, RowConflictError
   event stores         VersionConflictError
   listener             ListenerError
   simulation           SimulationStalledError
@@ -148,6 +148,13 @@ class VersionConflictError(StreamlogError, RuntimeError):
 
     expected: int = 0
     actual: int = 0
+
+
+class RowConflictError(TransactionAbortableError, retriable=True):
+    """A transaction was aborted, because it sent a row that another writer had changed since its `get`.
+
+    Run the transaction again.
+    """
 
 
 class JobFailedError(StreamlogError):
@@ -386,6 +393,7 @@ __all__ = [
     "ReentrantCallError",
     "ReplicaNotAvailableError",
     "ResourceNotFoundError",
+    "RowConflictError",
     "SaslAuthenticationError",
     "SchemaNotFoundError",
     "SchemaRegistryError",

@@ -33,14 +33,6 @@ class _Place(NamedTuple):
         return members[0] if members else None
 
 
-class Merged(NamedTuple):
-    """A new row with the foreign fields of the old one."""
-
-    data: bytes
-    valued_names: list[str]
-    """The added fields whose values are not the defaults."""
-
-
 def may_drop_fields(old: bytes, new: bytes) -> bool:
     """Return whether an object in one document may lack a field that it had. This needs no types, and is quick."""
     try:
@@ -49,12 +41,11 @@ def may_drop_fields(old: bytes, new: bytes) -> bool:
         return False
 
 
-def with_foreign_fields(old: bytes, new: bytes, own: Types, others: Sequence[Types]) -> Merged:
+def with_foreign_fields(old: bytes, new: bytes, own: Types, others: Sequence[Types]) -> bytes:
     """Add the fields of `old` that are unknown to the class `own`, and that one of `others` reads."""
     document = _decode(new)
     added = _carry(_decode(old), document, _Place(own[0], own), [_Place(types[0], types) for types in others])
-    names = [field.name for field, value in added if _encode(value) != _encode(field.default)]
-    return Merged(_encode(document) if added else new, names)
+    return _encode(document) if added else new
 
 
 def _lacks_names(old: Any, new: Any) -> bool:
@@ -65,13 +56,13 @@ def _lacks_names(old: Any, new: Any) -> bool:
     return type(old) is list and any(type(item) in (dict, list) for item in old)
 
 
-def _carry(old: Any, new: Any, own: _Place, others: list[_Place]) -> list[tuple[AcceptedField, Any]]:
-    """Add the foreign fields to `new` in place, and return them with their values."""
+def _carry(old: Any, new: Any, own: _Place, others: list[_Place]) -> int:
+    """Add the foreign fields to `new` in place, and return their number."""
     if type(old) is not type(new) or type(old) not in (dict, list) or not others or old == new:
-        return []
+        return 0
     member = own.member(new)
     if member is None or member.written or member != own.member(old):
-        return []
+        return 0
     versions = [_Place(version, other.types) for other in others if (version := other.member(old))]
     steps: list[tuple[Any, Any]]
     if member.kind == "record":
@@ -82,7 +73,7 @@ def _carry(old: Any, new: Any, own: _Place, others: list[_Place]) -> list[tuple[
         steps = [(index, index) for index in range(min(len(old), len(new)))]
     else:
         steps = _pairs(old, new)
-    added = _add_fields(old, new, member, versions) if member.kind == "record" else []
+    added = _add_fields(old, new, member, versions) if member.kind == "record" else 0
     for old_step, new_step in steps:
         if old_step is not None and type(new[new_step]) in (dict, list):
             inner_others = [inner for version in versions for inner in _inside(version, old_step)]
@@ -91,18 +82,16 @@ def _carry(old: Any, new: Any, own: _Place, others: list[_Place]) -> list[tuple[
     return added
 
 
-def _add_fields(
-    old: dict[str, Any], new: dict[str, Any], member: Accepted, versions: list[_Place]
-) -> list[tuple[AcceptedField, Any]]:
+def _add_fields(old: dict[str, Any], new: dict[str, Any], member: Accepted, versions: list[_Place]) -> int:
     # The old value under an alias could hide the new one, and a computed value would be out of date.
     excluded = {*member.computed, *(name for field in member.fields for name in _names(field))}
     excluded.update(name for version in versions for name in version.accepted.computed)
     fields = [field for version in versions for field in version.accepted.fields]
     excluded.update(*[_names(field) for field in fields if not excluded.isdisjoint(_names(field))])
-    foreign = {name: field for field in fields for name in _names(field) if name not in excluded}
+    foreign = {name for field in fields for name in _names(field) if name not in excluded}
     kept = {name: value for name, value in old.items() if name in foreign and name not in new}
     new.update(kept)
-    return [(foreign[name], value) for name, value in kept.items()]
+    return len(kept)
 
 
 def _names(field: AcceptedField) -> tuple[str, ...]:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import Context
+
+import pytest
 
 import streamlog.aio
-from streamlog.errors import VersionConflictError
+from streamlog.errors import IllegalStateError, VersionConflictError
 
 
 def test_one_of_several_tasks_wins():
@@ -32,7 +35,8 @@ def test_waiting_appends_leave_a_thread_for_the_end_of_the_transaction():
                 async with producer.transaction():
                     await producer.send("accounts", b"first", key=b"a")
                     appends = [
-                        asyncio.ensure_future(store.append(b"a", [b"later"], timeout=20)) for _ in range(40)
+                        Context().run(asyncio.ensure_future, store.append(b"a", [b"later"], timeout=20))
+                        for _ in range(40)
                     ]
                     await asyncio.sleep(0)
                 await asyncio.gather(*appends)
@@ -41,7 +45,7 @@ def test_waiting_appends_leave_a_thread_for_the_end_of_the_transaction():
     asyncio.run(main())
 
 
-def test_only_the_task_with_the_transaction_is_warned(caplog):
+def test_only_the_task_with_the_transaction_is_rejected(caplog):
     async def main():
         async with streamlog.aio.open(":memory:") as cluster:
             store = await cluster.event_store("accounts", partitions=2)
@@ -55,8 +59,8 @@ def test_only_the_task_with_the_transaction_is_warned(caplog):
             async with cluster.producer(transactional_id="t") as producer, producer.transaction():
                 has_begun.set()
                 await other
-                assert not caplog.text
-                await store.append(b"a", [b"1"])
-            assert "[write-outside-transaction]" in caplog.text
+                with pytest.raises(IllegalStateError):
+                    await store.append(b"a", [b"1"])
+            assert not caplog.text
 
     asyncio.run(main())

@@ -12,10 +12,9 @@ from streamlog import aio, serde
 from streamlog.aio.topic_reading import READ_RECORDS
 from streamlog.aio.waiting import QUICK_CALLS_MAX
 from streamlog.client.topics.table_replica import replica_of
-from streamlog.errors import ClosedError, UnknownTopicOrPartitionError
+from streamlog.errors import ClosedError, IllegalStateError, UnknownTopicOrPartitionError
 from tests.aio.clusters import DIRECTORIES, both_apis, outcome, outcome_of
 from tests.aio.loops import in_loop, watched
-from tests.support.named_warnings import warnings_as_errors
 
 
 @dataclass
@@ -124,9 +123,9 @@ async def test_validator_that_fails_in_the_loop_gets_a_thread():
         assert [(await table.get(1)).count for _ in range(5)] == [1] * 5
 
 
-@pytest.mark.parametrize("route", ["write", "process", "transaction"])
+@pytest.mark.parametrize("route", ["process", "transaction"])
 @in_loop
-async def test_lost_updates_are_reported(route, monkeypatch):
+async def test_checks_of_lost_updates_do_not_block_the_loop(route, monkeypatch):
     async def incremented(record=None):
         return Item((await table.get(1)).count + 1)
 
@@ -137,17 +136,17 @@ async def test_lost_updates_are_reported(route, monkeypatch):
         inputs = await declare(cluster, "inputs")
         await inputs.write(Item(0), key=1)
         await table.get(2)
-        with warnings_as_errors("lost-update"), monkeypatch.context() as patches, watched(patches):
-            if route == "write":
-                await table.write(await incremented(), key=1)
-            elif route == "process":
+        with monkeypatch.context() as patches, watched(patches):
+            if route == "process":
                 await cluster.process(
                     cluster.consumer_group("g", [inputs]), incremented, table, stop_at_end=True
                 )
             else:
-                async with producer.transaction():
-                    for _ in range(2):
-                        producer.send(table, await incremented(), key=1)
+                with pytest.raises(IllegalStateError):
+                    async with producer.transaction():
+                        for _ in range(2):
+                            producer.send(table, await incremented(), key=1)
+        assert await (await declare(cluster, value=wider)).get(1) == wider(1 + (route == "process"), "kept")
 
 
 @in_loop

@@ -10,11 +10,10 @@ from streamlog import aio, serde
 from streamlog.aio import writes
 from streamlog.backends.local.accumulator import RecordAccumulator
 from streamlog.broker.turns.turn import RequestHandler
-from streamlog.errors import ClosedError, StreamlogTimeoutError
+from streamlog.errors import ClosedError, IllegalStateError, StreamlogTimeoutError
 from streamlog.testing.aio import drain
 from tests.aio.clusters import DIRECTORIES, both_apis, outcome, outcome_of
 from tests.aio.loops import SECONDS_MAX, in_loop, watched
-from tests.support.named_warnings import warnings_as_errors
 
 TIME_MS = 1_700_000_000_000
 
@@ -166,6 +165,6 @@ async def test_custom_serdes_run_concurrently():
 async def test_checks_see_the_callers_transaction():
     async with aio.open(":memory:") as cluster, cluster.producer(transactional_id="t") as producer:
         topic = await declare(cluster)
-        with warnings_as_errors("write-outside-transaction"):
+        with pytest.raises(IllegalStateError):
             async with producer.transaction():
                 await asyncio.gather(*await together(map(topic.write, "ab")))

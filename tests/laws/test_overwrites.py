@@ -1,7 +1,8 @@
-"""A row is read with `get` and written back while another writer changes it. The result is right, or is reported."""
+"""A row is read with `get` and written back while another writer changes it. A transaction loses no change."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
 from contextvars import Context
 from threading import Event
 
@@ -9,28 +10,23 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio
-from streamlog.client import row_reads
+from streamlog.client.groups import row_claims
 from streamlog.client.groups.row_claims import RowClaims
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.topic import records_of
+from streamlog.errors import RowConflictError
 from tests.laws.cells import cells
 from tests.laws.rivals import (
     KEY,
     before_next_call,
-    compressed_batch,
     in_a_directory,
     partition_of,
     transaction,
 )
 from tests.support.open_transactions import OtherTransaction
 
-SELECTED_ON_KAFKA = ["test_overwritten_change_is_reported"]
-
-
-@pytest.fixture(autouse=True)
-def reads_never_expire(monkeypatch):
-    monkeypatch.setattr(row_reads, "RECENT_MS", 10**9)
+SELECTED_ON_KAFKA = ["test_change_is_never_overwritten", "test_transfers_in_transactions_lose_nothing"]
 
 
 def declare(cluster):
@@ -104,12 +100,15 @@ def test_process_overwrites_only_what_it_has_seen(cluster, table, rival, memory,
 def test_process_waits_for_a_transaction_that_was_open_at_its_read(cluster, table, commits, monkeypatch):
     with OtherTransaction(cluster) as other:
         other.send(table, 20, KEY)
-        before_next_call(monkeypatch, RowClaims, "_pause", lambda: other.end(commits))
+        before_next_call(monkeypatch, row_claims, "pause", lambda: other.end(commits))
         process(cluster, table, lambda _: table.get(KEY) + 1)
     assert table.get(KEY) == (21 if commits else 11)
 
 
-@cells(rival={"update": (update, RowUpdate), "group": (other_group, RowClaims)}, where=in_a_directory)
+@cells(
+    rival={"update": (update, (RowUpdate, "_pause")), "group": (other_group, (row_claims, "pause"))},
+    where=in_a_directory,
+)
 def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
     def incremented(record):
         old = table.get(KEY)
@@ -123,7 +122,7 @@ def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
     interfere, waiter = rival
     calls = []
     is_waiting = Event()
-    before_next_call(monkeypatch, waiter, "_pause", is_waiting.set)
+    before_next_call(monkeypatch, *waiter, is_waiting.set)
     with ThreadPoolExecutor() as pool:
         process(cluster, table, incremented)
     assert len(calls) == 2
@@ -134,7 +133,7 @@ def test_second_attempt_waits_for_a_record_just_before_its_claim(cluster, table,
     seen = []
     with OtherTransaction(cluster) as other:
         before_next_call(monkeypatch, RowClaims, "claim", lambda: other.send(table, 30, KEY))
-        before_next_call(monkeypatch, RowClaims, "_pause", lambda: other.end(True))
+        before_next_call(monkeypatch, row_claims, "pause", lambda: other.end(True))
         process(cluster, table, interrupted_increment(cluster, table, update, seen))
     assert seen == [10, 30]
     assert table.get(KEY) == 31
@@ -196,30 +195,38 @@ def test_starved_process_logs_and_can_be_stopped(cluster, table, warned):
     assert table.get(KEY) == 521
 
 
-def with_write(cluster, table, compute):
-    table.write(compute(), key=KEY)
-
-
 def in_transaction(cluster, table, compute):
-    with cluster.producer(transactional_id="own") as producer, producer.transaction():
-        producer.send(table, compute(), key=KEY)
-
-
-def before_transaction(cluster, table, compute):
+    """Send a row, and follow the advice of a conflict."""
     with cluster.producer(transactional_id="own") as producer:
-        value = compute()
-        with producer.transaction():
-            producer.send(table, value, key=KEY)
+        for _ in range(2):
+            try:
+                with producer.transaction():
+                    producer.send(table, compute(), key=KEY)
+                return
+            except RowConflictError as error:
+                assert error.retriable and "run the transaction again" in str(error)
+
+
+def in_large_transaction(cluster, table, compute):
+    def compute_after_many_rows():
+        return [table.get(key) for key in range(100, 1_200)] and compute()
+
+    with cluster.producer(transactional_id="own") as producer:
+        for _ in range(2):
+            with suppress(RowConflictError), producer.transaction() as transaction:
+                producer.send(table, compute_after_many_rows(), key=KEY)
+                for key in range(100, 140):
+                    producer.send(table, 0, key=key).result()
+                return transaction.commit()
 
 
 ROUTES = {
-    "write": with_write,
     "transaction": in_transaction,
-    "before_transaction": before_transaction,
+    "large_transaction": in_large_transaction,
     "process": process,
     "at_least_once": lambda *arguments: process(*arguments, exactly_once=False),
-    "write_in_handler": lambda cluster, table, compute: process(
-        cluster, table, lambda _: with_write(cluster, table, compute), exactly_once=False
+    "transaction_in_handler": lambda cluster, table, compute: process(
+        cluster, table, lambda _: in_transaction(cluster, table, compute)
     ),
 }
 
@@ -227,74 +234,64 @@ ROUTES = {
 @cells(
     route=ROUTES,
     rival=RIVALS,
-    where=lambda route, rival, backend: rival != "update" if backend == "kafka" else route != "process",
+    where=lambda route, rival, backend: backend != "kafka" or (rival != "update" and "large" not in route),
     sample=15,
 )
-def test_overwritten_change_is_reported(cluster, table, route, rival, warned):
+def test_change_is_never_overwritten(cluster, table, route, rival):
     interfere, row = rival
-    route(cluster, table, interrupted_increment(cluster, table, interfere, []))
-    assert table.get(KEY) == 11
-    assert ["lost-update" in warning for warning in warned.take()] == [True] * (row != 10)
+    seen = []
+    route(cluster, table, interrupted_increment(cluster, table, interfere, seen))
+    assert (table.get(KEY), seen) == (row + 1, [10] if row == 10 else [10, row])
 
 
-@pytest.mark.parametrize("route", [with_write, in_transaction, before_transaction])
-@pytest.mark.parametrize("reads_again", [False, True])
-def test_last_read_of_each_of_several_rows_counts(cluster, table, route, reads_again, warned):
-    def incremented():
-        rows = {key: table.get(key, 0) for key in (KEY, 8, 9)}
-        Context().run(update, cluster, table)
-        if reads_again:
-            rows = {key: table.get(key, 0) for key in rows}
-        return rows[KEY] + 1
-
-    route(cluster, table, incremented)
-    table.write(30, key=KEY)
-    assert ["lost-update" in warning for warning in warned.take()] == [True] * (not reads_again)
+@cells(outcome={"commit": True, "abort": False, "stays_open": None})
+def test_transaction_waits_briefly_for_an_open_one(cluster, table, outcome, monkeypatch):
+    with OtherTransaction(cluster) as other, cluster.producer(transactional_id="own") as producer:
+        other.send(table, 20, KEY)
+        if outcome is not None:
+            before_next_call(monkeypatch, row_claims, "pause", lambda: other.end(outcome))
+        with nullcontext() if outcome is False else pytest.raises(RowConflictError), producer.transaction():
+            producer.send(table, table.get(KEY) + 1, key=KEY)
+    assert table.get(KEY) == {True: 20, False: 11, None: 10}[outcome]
 
 
-def test_cache_that_two_callers_fill_is_not_reported(table):
-    assert table.get(8) is None
-    Context().run(table.write, 64, 8)
-    table.write(64, key=8)
-
-
-@pytest.mark.parametrize("reason", ["long_ago", "many_other_keys", "read_again", "items", "in"])
-def test_write_that_is_unrelated_to_a_read_is_not_reported(table, reason, monkeypatch):
-    table.get(KEY)
-    Context().run(table.write, 20, KEY)
-    if reason == "long_ago":
-        monkeypatch.setattr(row_reads, "RECENT_MS", 0)
-    elif reason == "in":
-        assert KEY in table
-        Context().run(table.write, 25, KEY)
-    elif reason == "items":
-        table.items()
-    elif reason == "read_again":
-        table.get(KEY)
-    else:
-        for key in range(100, 200):
-            table.get(key)
-    table.write(30, key=KEY)
-
-
-OWN_CHANGES = {
-    **{name: RIVALS[name][0] for name in ("write", "update", "group", "commit")},
-    "transaction": lambda cluster, table: in_transaction(cluster, table, lambda: 20),
-    "producer": compressed_batch,
-    "other_handle": lambda cluster, table: declare(cluster).write(20, key=KEY),
+UNRELATED = {
+    "read_again": lambda table: table.get(KEY),
+    "other_row": lambda table: table.get(8),
+    "in": lambda table: KEY in table,
 }
 
 
-@cells(change=OWN_CHANGES, where=in_a_directory)
-def test_callers_own_change_is_not_reported(cluster, table, change):
+@cells(read=UNRELATED)
+def test_row_that_is_not_based_on_an_old_read_is_committed(cluster, table, read):
     table.get(KEY)
-    change(cluster, table)
-    table.write(30, key=KEY)
+    with cluster.producer(transactional_id="own") as producer, producer.transaction():
+        read(table)
+        Context().run(table.write, 20, KEY)
+        if read is UNRELATED["read_again"]:
+            read(table)
+        producer.send(table, 30, key=KEY)
+    assert table.get(KEY) == 30
 
 
-@pytest.mark.parametrize("route", ["process", "write", "transaction", "before_transaction"])
+def test_read_after_the_send_hides_no_conflict(cluster, table):
+    producer = cluster.producer(transactional_id="own", linger_ms=10_000)
+    with producer, pytest.raises(RowConflictError), producer.transaction():
+        old = table.get(KEY)
+        Context().run(table.write, 20, KEY)
+        producer.send(table, old + 1, key=KEY)
+        table.get(KEY)
+    assert table.get(KEY) == 20
+
+
+def test_last_plain_write_wins(cluster, table):
+    table.write(interrupted_increment(cluster, table, update, [])(), key=KEY)
+    assert table.get(KEY) == 11
+
+
+@pytest.mark.parametrize("route", ["process", "transaction"])
 @pytest.mark.parametrize("is_loaded", [False, True])
-def test_asyncio(tmp_path, route, is_loaded, warned):
+def test_asyncio(tmp_path, route, is_loaded):
     async def main():
         async def incremented(record=None):
             old = await table.get(KEY)
@@ -302,6 +299,10 @@ def test_asyncio(tmp_path, route, is_loaded, warned):
             if old == 10:
                 await asyncio.to_thread(Context().run, update, other, declare(other))
             return old + 1
+
+        async def send():
+            async with producer.transaction():
+                producer.send(table, await incremented(), key=KEY)
 
         async with aio.open(tmp_path, shared=True) as own, own.producer(transactional_id="own") as producer:
             table = await declare(own)
@@ -311,18 +312,34 @@ def test_asyncio(tmp_path, route, is_loaded, warned):
                 sales = await own.declare_topic("sales", key=int, value=int, partitions=2)
                 await sales.write(1, key=KEY)
                 await own.process(own.consumer_group("count", [sales]), incremented, table, stop_at_end=True)
-            elif route == "write":
-                await table.write(await incremented(), key=KEY)
             else:
-                value = await incremented() if route == "before_transaction" else None
-                async with producer.transaction():
-                    producer.send(table, value or await incremented(), key=KEY)
+                with pytest.raises(RowConflictError):
+                    await send()
+                await send()
             return await table.get(KEY)
 
     with streamlog.open(tmp_path, shared=True) as other:
         declare(other).write(10, key=KEY)
-        assert asyncio.run(main()) == (21 if route == "process" else 11)
-    assert ["lost-update" in warning for warning in warned.take()] == [True] * (route != "process")
+        assert asyncio.run(main()) == 21
+
+
+@cells(threads={"3_threads": 3})
+def test_transfers_in_transactions_lose_nothing(cluster, table, threads):
+    def transfer(producer, source):
+        while True:
+            with suppress(RowConflictError), producer.transaction() as transaction:
+                producer.send(table, table.get(source, 0) - 1, key=source)
+                producer.send(table, table.get(KEY) + 1, key=KEY)
+                return transaction.commit()
+
+    def run(number):
+        with cluster.producer(transactional_id=f"teller-{number}") as producer:
+            for source in range(5):
+                transfer(producer, source)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(run, range(threads)))
+    assert dict(table.items()) == {KEY: 10 + 5 * threads, **dict.fromkeys(range(5), -threads)}
 
 
 @cells(workers={"1_worker": 1, "2_workers": 2}, where=in_a_directory)

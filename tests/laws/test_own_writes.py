@@ -9,16 +9,11 @@ import pytest
 from streamlog import Record, aio
 from streamlog.client.groups.row_claims import RowClaims
 from streamlog.client.producing.watched_topics import watchers
+from streamlog.errors import IllegalStateError
 from tests.laws.cells import cells
 from tests.laws.rivals import KEY, in_a_directory, transaction
 
 SELECTED_ON_KAFKA = ["test_handlers_own_record_is_no_rival"]
-
-
-@pytest.fixture(autouse=True)
-def writes_are_independent(warned):
-    """`write` and `update` in a handler warn that they are not part of its transaction, which is intended here."""
-    warned.addFilter(lambda record: "[write-outside-transaction]" not in record.getMessage())
 
 
 @pytest.fixture
@@ -64,7 +59,7 @@ def twice_with_write(cluster, producer, table, value):
 
 
 def with_context(cluster, producer, table, value):
-    with ThreadPoolExecutor() as pool:  # this follows the advice of the warning about a helper thread
+    with ThreadPoolExecutor() as pool:  # this follows the advice of the error about a helper thread
         pool.submit(copy_context().run, producer.send, table, value, KEY).result().result()
 
 
@@ -100,7 +95,9 @@ RIVALS = {
     write=WRITES,
     exactly_once={"exactly_once": True, "at_least_once": False},
     is_default={"to": True, "named": False},
-    where=lambda write, backend, **_: (write, backend) != ("update", "kafka"),
+    where=lambda write, backend, exactly_once, **_: (
+        write != "update" or (backend != "kafka" and exactly_once == "at_least_once")
+    ),
     sample=22,
 )
 def test_handlers_own_record_is_no_rival(cluster, producer, table, write, exactly_once, is_default, warned):
@@ -120,7 +117,9 @@ def test_handlers_own_record_is_no_rival(cluster, producer, table, write, exactl
     write=WRITES,
     rival=RIVALS,
     where=lambda write, rival, backend: (
-        backend != "kafka" and write != "lingering" and (write, rival) != ("no_acks", "same_value")
+        backend != "kafka"
+        and write not in ("lingering", "update")
+        and (write, rival) != ("no_acks", "same_value")
     ),
     sample=16,
 )
@@ -138,26 +137,6 @@ def test_row_stays_protected_after_the_handlers_write(cluster, producer, table, 
     assert (table.get(KEY), len(warned.repeats)) == (seen[-1] + 1, 1)
 
 
-@cells(
-    write={name: PLAIN_WRITES[name] for name in ("write", "send", "send_many")},
-    reads_again={"stale": False, "reads_again": True},
-    where=in_a_directory,
-    sample=6,
-)
-def test_rival_that_the_handlers_write_replaces_is_reported(
-    cluster, producer, table, write, reads_again, warned
-):
-    def convert(upload):
-        old = table.get(KEY)
-        if old == 10:
-            Context().run(table.write, 20, KEY)
-            write(cluster, producer, table, table.get(KEY) + 1 if reads_again else old + 1)
-        return old + 1
-
-    process(cluster, convert, table)
-    assert ["[lost-update]" in warning for warning in warned.take()] == [True] * (not reads_again)
-
-
 def test_record_that_lingers_from_an_earlier_poll_is_no_rival(cluster, producer, table, warned):
     def convert(upload):
         old = table.get(KEY)
@@ -172,25 +151,25 @@ def test_record_that_lingers_from_an_earlier_poll_is_no_rival(cluster, producer,
 
 
 @cells(write=PLAIN_WRITES, count={"1_record": 1, "3_records": 3}, where=in_a_directory)
-def test_helper_thread_is_overwritten_after_ten_losses(
-    cluster, producer, table, write, count, warned, monkeypatch
-):
+def test_helper_thread_ends_the_run_after_ten_losses(cluster, producer, table, write, count, monkeypatch):
     def convert(upload):
         table.get(KEY)
         calls.append(upload.offset)
         assert len(calls) < 60
-        pool.submit(write, cluster, producer, table, -10 * len(calls)).result()
+        pool.submit(make_context().run, write, cluster, producer, table, -10 * len(calls)).result()
         return 100 + upload.offset
 
     monkeypatch.setattr(RowClaims, "back_off", lambda *_: None)
     calls = []
     with ThreadPoolExecutor() as pool:
-        process(cluster, convert, table, count)
+        make_context = Context
+        with pytest.raises(IllegalStateError, match="copy_context"):
+            process(cluster, convert, table, count, on_error="skip")
+        assert table.get(KEY) == -10 * len(calls)
+        assert count > 1 or len(calls) == 11
+        make_context = copy_context
+        process(cluster, convert, table, 0)
     assert table.get(KEY) == 99 + count
-    assert count > 1 or len(calls) == 11
-    warnings = warned.take()
-    assert warnings and all("[lost-update]" in warning for warning in warnings)
-    assert len(warned.repeats) == 1
 
 
 @cells(
@@ -227,7 +206,6 @@ async def lingering_send(producer, table):
 ASYNC_WRITES = {
     "write": lambda producer, table: table.write(-1, key=KEY),
     "writes": lambda producer, table: asyncio.gather(table.write(-1, key=KEY), table.write(-2, key=KEY)),
-    "update": lambda producer, table: table.update(KEY, lambda _: -1),
     "send": awaited_send,
     "lingering": lingering_send,
     "columns": lambda producer, table: producer.send_columns(table, [b"-1"], [b"7"]),

@@ -1,4 +1,4 @@
-"""`update` loses no change, and the other ways to lose one give a warning."""
+"""`update` and `process` lose no change."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +22,7 @@ from tests.laws.rivals import (
 )
 from tests.support.open_transactions import OtherTransaction
 
-SELECTED_ON_KAFKA = ["test_transaction_that_misses_its_own_record_is_reported"]
+SELECTED_ON_KAFKA = ["test_transaction_that_misses_its_own_record_is_aborted"]
 
 
 def declare(cluster, value=int, **options):
@@ -151,40 +151,21 @@ SENDS = {
 }
 
 
-@cells(send=SENDS, where=in_a_directory)
-def test_update_is_not_part_of_its_callers_transaction(cluster, send, warned):
-    table = declare(cluster)
-    with cluster.producer(transactional_id="own", linger_ms=10_000) as producer:
-        with producer.transaction() as own:
-            send(producer, table, KEY, 10)
-            with pytest.raises(IllegalStateError, match="after the commit"):
-                table.update(KEY, increment, default=0)
-            table.update(8, increment, default=0)
-            own.abort()
-        with producer.transaction():
-            table.update(KEY, increment, default=0)
-    assert dict(table.items()) == {KEY: 1, 8: 1}
-    [warning] = warned.take()
-    assert "write-outside-transaction" in warning
-
-
 @cells(send=SENDS)
-def test_transaction_that_misses_its_own_record_is_reported(cluster, send, warned):
+def test_transaction_that_misses_its_own_record_is_aborted(cluster, send):
     table = declare(cluster)
     with cluster.producer(transactional_id="own") as producer:
         for _ in range(2):
-            with producer.transaction():  # this follows the warning's advice
+            with producer.transaction():  # this follows the error's advice
                 rows = {}
                 for key in 1, 2, 1:
                     rows[key] = (rows[key] if key in rows else table.get(key, 0)) + 1
                     send(producer, table, key, rows[key])
                 table.get(1)
-        assert (dict(table.items()), warned.take()) == ({1: 4, 2: 2}, [])
-        with producer.transaction():
+        with pytest.raises(IllegalStateError, match=r"b'1'.*in a dict"), producer.transaction():
             for key in 1, 2, 1:
                 send(producer, table, key, table.get(key, 0) + 1)
-    [warning] = warned.take()
-    assert "lost-update" in warning and "b'1'" in warning
+    assert dict(table.items()) == {1: 4, 2: 2}
 
 
 @cells(
@@ -244,15 +225,12 @@ EDITS = {
     where=in_a_directory,
     sample=16,
 )
-def test_field_of_another_release_is_kept_or_its_loss_is_reported(cluster, edit, order, operator, warned):
+def test_field_of_another_release_is_kept_unless_the_row_is_replaced(cluster, edit, order, operator):
     tables = {cls: declare(cluster, cls) for cls in order}
     tables[New].write(New(1, operator), key=KEY)
     edit(cluster, tables[Old], Old)
-    assert tables[New].get(KEY) == New(2, operator if edit is EDITS["update"] else None)
-    if operator and order == (Old, New) and edit in (edit_with_write, edit_in_process):
-        [warning] = warned.take()
-        assert "lost-update" in warning and "'operator'" in warning
-        assert ("update()" in warning) == (edit is edit_with_write)
+    is_kept = edit is EDITS["update"] or (edit is edit_in_process and order == (Old, New))
+    assert tables[New].get(KEY) == New(2, operator if is_kept else None)
 
 
 def test_process_keeps_a_field_that_was_added_to_its_class(cluster):

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Final
 
 from streamlog.record import OffsetAndMetadata, TopicPartition
@@ -20,9 +22,10 @@ from streamlog.runtime.clock import Clock
 
 VISIBILITY_WAIT_MS_MAX: Final = 5_000
 ROWS_MAX: Final = 10_000
-"""The number of a table's latest rows that are kept for its next lookup, which warns if they are still hidden."""
+"""The number of a table's latest rows whose keys are kept for its next lookup, which waits if they are hidden."""
 WrittenRow = tuple[str, int, int, bytes]
 """A topic, partition, offset and key."""
+_is_ignored: Final = ContextVar("streamlog.ignores_own_commits", default=False)
 
 
 class OwnCommits:
@@ -33,6 +36,8 @@ class OwnCommits:
         self._ends: dict[TopicPartition, tuple[int, int]] = {}
         self._groups: dict[str, tuple[dict[TopicPartition, int], int]] = {}
         self._rows: dict[str, deque[WrittenRow]] = {}
+        self._older_rows: dict[str, dict[int, int]] = {}
+        """For each table and partition, the last offset of the rows that were dropped from `_rows`."""
 
     def committed(
         self, ends: Mapping[TopicPartition, int], groups: Mapping[str, Mapping[TopicPartition, int]]
@@ -45,21 +50,38 @@ class OwnCommits:
             self._groups[group_id] = dict(offsets), until_ms
 
     def add_rows(self, rows: Iterable[WrittenRow]) -> None:
-        """Record what a committed transaction has written to tables."""
+        """Record what a plain producer or a committed transaction has written to tables."""
         for row in rows:
-            if row[0] not in self._rows:
-                self._rows.setdefault(row[0], deque(maxlen=ROWS_MAX))
-            self._rows[row[0]].append(row)
+            kept = self._rows.get(row[0]) or self._rows.setdefault(row[0], deque())
+            kept.append(row)
+            with suppress(IndexError):  # a lookup has just taken them
+                if len(kept) > ROWS_MAX:
+                    topic, number, offset, _ = kept.popleft()
+                    older = self._older_rows.setdefault(topic, {})
+                    older[number] = max(offset, older.get(number, offset))
 
-    def take_rows(self, topic: str) -> Iterator[WrittenRow]:
-        """Yield and remove the recorded rows of a table."""
-        rows = self._rows.get(topic)
-        while rows:
-            yield rows.popleft()
+    def take_rows(self, topic: str) -> Iterator[tuple[str, int, int, bytes | None]]:
+        """Yield and remove the recorded rows of a table. Those without a key represent all that were dropped."""
+        rows = self._rows.get(topic, deque())
+        with suppress(IndexError):
+            for _ in range(len(rows)):
+                yield rows.popleft()
+        older = self._older_rows.get(topic, {})
+        for number in list(older):
+            yield topic, number, older.pop(number), None
+
+    @contextmanager
+    def ignored(self) -> Iterator[None]:
+        """Let the caller get offsets without waiting for the recorded commits."""
+        token = _is_ignored.set(True)
+        try:
+            yield
+        finally:
+            _is_ignored.reset(token)
 
     def is_behind(self, tp: TopicPartition, last_stable_offset: int) -> bool:
         """Return whether a partition's last stable offset does not include a recorded commit yet."""
-        if not self._ends or tp not in self._ends:
+        if not self._ends or tp not in self._ends or _is_ignored.get():
             return False
         end, until_ms = self._ends[tp]
         if last_stable_offset < end and self._clock.monotonic_ms() < until_ms:

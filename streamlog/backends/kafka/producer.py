@@ -28,6 +28,7 @@ from streamlog.backends.kafka.compatibility import closable_producer
 from streamlog.backends.kafka.delivery import Delivery
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.options import KafkaProducerConfig, producer_options
+from streamlog.backends.kafka.own_commits import WrittenRow
 from streamlog.client.metrics import ProducerTraffic
 from streamlog.client.producing import write_hooks
 from streamlog.client.producing.callbacks import DeliveryCallbacks
@@ -41,6 +42,7 @@ from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Part
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
+from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
@@ -485,6 +487,8 @@ class KafkaProducer:
             if isinstance(delivery.error, UnknownTopicOrPartitionError):
                 self._placements.pop(delivery.topic, None)  # the next send looks it up and fails fast
             self.records_failed += 1
+        elif delivery.topic in declared_tables and delivery.key is not None:
+            self._note_row((delivery.topic, delivery.partition, delivery.offset, delivery.key))
         with self.lock:
             delivery.is_settled = True
             if error is not None and self._is_reported(error):
@@ -496,6 +500,9 @@ class KafkaProducer:
             waiter.set()
         settled: Any = delivery
         self._traffic.settled(settled)
+
+    def _note_row(self, row: WrittenRow) -> None:
+        self._connection.own_commits.add_rows([row])
 
     def _on_error(self, error: KafkaError) -> None:
         """Record a fatal error. librdkafka reports it before the records that fail because of it."""

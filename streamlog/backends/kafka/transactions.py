@@ -8,7 +8,6 @@ Sources: KIP-98, KIP-447, KIP-890; librdkafka, INTRODUCTION.md (transactional pr
 
 from __future__ import annotations
 
-from collections import deque
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -17,7 +16,7 @@ from confluent_kafka import KafkaError, KafkaException
 
 from streamlog.backends.kafka.commits import committable
 from streamlog.backends.kafka.failures import kafka_error_of
-from streamlog.backends.kafka.own_commits import ROWS_MAX, WrittenRow
+from streamlog.backends.kafka.own_commits import WrittenRow
 from streamlog.backends.kafka.producer import PURGED, KafkaProducer
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.transactions.backend import TransactionBackend
@@ -64,7 +63,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         """
         self._transactional_id = config.transactional_id
         self._written: dict[TopicPartition, int] = {}
-        self._rows: deque[WrittenRow] = deque(maxlen=ROWS_MAX)
+        self._rows: list[WrittenRow] = []
         """The end offset of the transaction's records in each partition."""
         self._needs_new_client = False
         """Whether the client must be replaced after the abort.
@@ -171,10 +170,9 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         }
         self._connection.own_commits.committed(self._written, groups)
         self._connection.own_commits.add_rows(self._rows)
+        self._rows.clear()
 
     def written_rows(self, topic: str) -> list[Record]:
-        if len(self._rows) == ROWS_MAX:
-            return []  # the omitted records would look like another writer's
         return [
             Record(name, number, offset, key=key) for name, number, offset, key in self._rows if name == topic
         ]
@@ -302,11 +300,12 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         if rejection is not None and rejection.__cause__ is None:
             rejection.__cause__ = self._first_failure()
 
+    def _note_row(self, row: WrittenRow) -> None:
+        self._rows.append(row)
+
     def on_delivered(self, delivery: Delivery, error: KafkaError | None) -> None:
         if error is None:
             self._written[TopicPartition(delivery.topic, delivery.partition)] = delivery.offset + 1
-            if delivery.topic in declared_tables and delivery.key is not None:
-                self._rows.append((delivery.topic, delivery.partition, delivery.offset, delivery.key))
         elif error.code() not in PURGED:
             self._needs_new_client = True
         super().on_delivered(delivery, error)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -13,7 +13,7 @@ from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, check_open, component_of
 from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
-from streamlog.client.events.pending import pending_events, warn_of_pending
+from streamlog.client.events.pending import commit_pending_events, pending_events
 from streamlog.client.events.reading import read_key
 from streamlog.client.handles import Formats, Handle
 from streamlog.client.producing.checks import check_headers
@@ -26,7 +26,7 @@ from streamlog.client.record_serdes import (
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
 from streamlog.client.services.appender import Appender
 from streamlog.client.timeouts import milliseconds
-from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import (
@@ -77,14 +77,18 @@ class History(list[Record[K, V]]):
 class _PendingHistory(History[K, V]):
     """A history that ends with outputs of `process`, which have no offsets and therefore no version yet."""
 
-    def __init__(self, events: list[Record[K, V]], topic: str, stored_version: int) -> None:
+    def __init__(self, events: list[Record[K, V]], commit_pending: Callable[[], None]) -> None:
         super().__init__(events)
-        self._topic, self._stored_version = topic, stored_version
+        self._commit_pending = commit_pending
 
     @property
     def version(self) -> int:  # type: ignore[override]
-        warn_of_pending(self._topic, "history.version")
-        return self._stored_version
+        self._commit_pending()
+        raise IllegalStateError(
+            "this history has no version, because it ends with outputs of a process() handler that were not stored "
+            "yet; get the version in the same call of the handler as the history, or read the key again",
+            is_mistake=True,
+        )
 
 
 class _Change(NamedTuple):
@@ -132,6 +136,7 @@ class EventStore(Handle[K, V]):
         """Read a key's events, including those of every append that has returned in any process.
 
         In a `process` handler, they are followed by that worker's uncommitted outputs, whose offset is -1.
+        For `after` or `version`, the worker commits those first and calls the handler again.
 
         Args:
             key: The key.
@@ -148,6 +153,8 @@ class EventStore(Handle[K, V]):
         """
         _check_version("after", after)
         data, number = self._locate(key)
+        if after:  # a snapshot that had pending events would get them again once they are stored
+            commit_pending_events(self._backend, self.name, data)
 
         def read(reader: KeyReader, view: ReplicaState) -> list[Record]:
             return reader.read(data, max(after - 1, view.log_start_offset), view.high_watermark)[0]
@@ -160,14 +167,11 @@ class EventStore(Handle[K, V]):
                 option="after",
                 value=after,
             )
-        version = version_after(records[-1] if records else None)
-        if pending := pending_events(self._backend, self.name, number, data):
-            if not after:
-                return _PendingHistory(self._deserialized(records + pending), self.name, version)
-            # A snapshot that had these events would get them again once they are stored.
-            warn_of_pending(self.name, "read(after=...)")
+        if not after and (pending := pending_events(self._backend, self.name, number, data)):
+            commit = partial(commit_pending_events, self._backend, self.name, data)
+            return _PendingHistory(self._deserialized(records + pending), commit)
         history: History[K, V] = History(self._deserialized(records[1:] if after else records))
-        history.version = version
+        history.version = version_after(records[-1] if records else None)
         return history
 
     def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
@@ -200,8 +204,8 @@ class EventStore(Handle[K, V]):
     ) -> int:
         """Store all of the events or none, and block until they are as durable as the cluster makes them.
 
-        If an open transaction has written to the key, wait for it to end first. An append is never part of a
-        producer's transaction; to change several keys together, use `append_many`.
+        If an open transaction has written to the key, wait for it to end first. To change several keys together,
+        use `append_many`.
 
         Args:
             key: The key of all the events.
@@ -218,6 +222,7 @@ class EventStore(Handle[K, V]):
                 as an instance of the same class.
             RecordTooLargeError: Together, the events exceed the topic's `max.message.bytes`.
             ReadOnlyError: The cluster was opened with `mode="r"`.
+            IllegalStateError: The caller is in a transaction, or in an exactly-once `process` handler.
             StreamlogTimeoutError: The append did not complete in time. If the error's `indefinite` is true,
                 the events may still be stored.
         """
@@ -271,11 +276,13 @@ class EventStore(Handle[K, V]):
         """Append to keys of one partition in one batch, which makes it atomic. Return their versions."""
         timeout_ms = milliseconds(call, timeout, DEFAULT_TIMEOUT_MS)
         self._backend.check_may_write("appending events")
+        check_outside_transaction(f"{call}()", self.name)
         batch, number = EventBatch(self._backend, self.name), 0
         conditions: list[Condition] = []
         versions: dict[bytes, int] = {}
         for change in changes:
             data, number = self._locate(change.key)
+            commit_pending_events(self._backend, self.name, data)
             conditions.append((data, change.expected))
             batch.extend(data, number, self._encoded(call, change.key, change.events))
             if data not in batch.ends:
@@ -283,7 +290,6 @@ class EventStore(Handle[K, V]):
                 if change.expected not in (None, versions[data]):
                     raise self._conflict(change.key, change.expected, versions[data])
         if batch.ends:
-            warn_if_in_transaction(f"{call}()", self.name)
             appender = component_of(self._cluster, Appender)
             try:
                 produced = appender.append(

@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
-from streamlog.client.groups.processing import ProcessWorker
+from streamlog.client.groups.processing import ProcessWorker, handling_worker
 from streamlog.client.groups.worker import current_worker
 from streamlog.record import NO_TIMESTAMP, Record
 
@@ -28,6 +27,7 @@ def pending_events(backend: LogBackend, topic: str, number: int, key: bytes) -> 
     return events
 
 
-def warn_of_pending(topic: str, expression: str) -> None:
-    message = f"{expression} omits events that this process() handler has returned, which are not stored yet"
-    pitfalls.warn("version-omits-pending-events", f"topic {topic!r}", message)
+def commit_pending_events(backend: LogBackend, topic: str, key: bytes) -> None:
+    """Interrupt a handler if a key has pending events. It is called again once they are stored."""
+    if (worker := handling_worker(backend)) is not None and worker.pending_outputs(backend, topic, key):
+        worker.rerun()

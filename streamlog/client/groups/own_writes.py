@@ -26,8 +26,6 @@ class KnownRecords(Struct):
     offsets: set[int] = set()
     contents: set[tuple[bytes | None, bytes | None]] = set()
     """The key and value of each record that was sent with `acks=0`, whose offset is not reported."""
-    last_plain: dict[bytes | None, int] = {}
-    """The offset of each key's last plain write."""
 
     def __contains__(self, record: Record) -> bool:
         return record.offset in self.offsets or (record.key, record.value) in self.contents
@@ -69,8 +67,6 @@ class _Writes:
                 known.contents.add((key, value))
             else:
                 known.offsets.add(result.offset)
-                if write.is_plain:
-                    known.last_plain[key] = max(result.offset, known.last_plain.get(key, 0))
         return is_finished
 
 

@@ -22,10 +22,11 @@ import itertools
 from collections import ChainMap, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cached_property, partial
 from operator import itemgetter
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Final, cast, get_origin
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast, get_origin
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -37,14 +38,22 @@ from streamlog.client.groups.passed_keys import PassedKeys, class_of
 from streamlog.client.groups.row_changes import RowChanges, RowConflict
 from streamlog.client.groups.row_claims import CLAIM_TIMEOUT_MS, RowClaims
 from streamlog.client.groups.table_results import TableResults
-from streamlog.client.groups.worker import GroupWorker, Handled, NextAttempt, complete, current_worker
+from streamlog.client.groups.worker import (
+    GroupWorker,
+    Handled,
+    NextAttempt,
+    PollEnded,
+    complete,
+    current_worker,
+    with_origin,
+)
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.record_serdes import RecordSerializer
-from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
+from streamlog.client.transactions.transaction import state_of
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     CommitFailedError,
@@ -69,12 +78,14 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.producing.producer_batch import SentMany
     from streamlog.client.producing.topic_buffer import TopicBuffer
     from streamlog.client.reading.record_decoder import Spelling
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.services.letters import DeadLetters
     from streamlog.client.services.offset_history import OffsetHistory
     from streamlog.client.services.record_sizes import OutputSizes
+    from streamlog.client.transactions.queue import TransactionQueue
 
 Output = tuple[Any, Any] | Record
 Outputs = list[tuple[str | None, Output]]
@@ -87,11 +98,15 @@ SERIALIZERS: Final = ("key_serializer", "value_serializer")
 PAUSE_MS: Final = 50
 """The delay before a worker restarts."""
 REBALANCE_WAIT_MS: Final = 20
+POLLS_PER_DOUBLING: Final = 32
+"""The number of polls after which one that was made smaller to avoid a rerun may grow."""
 _FENCED = (ProducerFencedError, InvalidProducerIdMappingError)
 _REJECTIONS = (RecordTooLargeError, InvalidRecordError, InvalidTimestampError)
 """Errors that only the broker detects, such as an oversized batch or a missing key in a compacted topic."""
 
 _names_in_use: WeakKeyDictionary[Backend, dict[str, object]] = WeakKeyDictionary()
+handler_call: Final[ContextVar[list[Record] | None]] = ContextVar("streamlog.handler_call", default=None)
+"""The record of an asyncio handler's call, until that returns. A task that it leaves behind then has an empty list."""
 
 
 class _Yields(list[Any]):
@@ -131,6 +146,8 @@ class ProcessRun(GroupRun):
         self.exactly_once = exactly_once
         self.history = history
         self._repeats = itertools.count()
+        self.sending_lock = backend.runtime.lock()
+        """Without transactions, a worker holds this from the check of its rows until they are stored."""
         self.make_worker: Callable[[ProcessRun, Consumer, Producer], ProcessWorker] = ProcessWorker
         self._make_producer = make_producer
         self._producer_options = _merged(producer_options, serializers)
@@ -153,7 +170,6 @@ class ProcessRun(GroupRun):
             self._table_results = TableResults(self.to, _is_value, self._fits_topic, self._has_row)
 
     def _run_workers(self) -> None:
-        forget_reads()
         self.history.check(self.group.topics)
         try:
             super()._run_workers()
@@ -363,6 +379,12 @@ class ProcessWorker(GroupWorker):
             consumer, run.claims_for(producer), OwnWrites(self), run.log, run.exactly_once
         )
         self.written_topics: set[str] = set()
+        """The topics with outputs that an open transaction may still hide from the handler."""
+        self._queue: TransactionQueue | None = None
+        self._must_rerun = False
+        self._rerun_records_max: int | None = None
+        """The size of the polls, once the handler has needed the commit of the earlier records of one."""
+        self._polls_since_rerun = 0
         self._handled = Handled([], 0, 0, 0)
         self._singly = 0
         """The number of records to retry one at a time, to isolate a rejected output."""
@@ -396,7 +418,34 @@ class ProcessWorker(GroupWorker):
             self._buffers[topic] = backend_of(self._producer).buffer_of(topic)
         return self._buffers[topic]
 
+    @property
+    def is_stopping(self) -> bool:
+        return self._run.is_stopping
+
+    def rerun(self) -> NoReturn:
+        """Interrupt the handler. The poll's earlier records are committed, and its record is then handled again."""
+        self._must_rerun = True  # the handler may catch or wrap the exception
+        raise PollEnded
+
+    async def _after_error(
+        self, record: Record, error: Exception, attempts: int, uncounted_retries: int
+    ) -> NextAttempt | None:
+        if self._must_rerun:
+            raise PollEnded
+        return await super()._after_error(record, error, attempts, uncounted_retries)
+
+    async def _give_up(self, record: Record, error: Exception, attempts: int) -> None:
+        if self._queue is None:
+            return await super()._give_up(record, error, attempts)
+        self._queue.allowed_writes = "all"  # `on_error` cannot return a record
+        try:
+            await super()._give_up(record, error, attempts)
+        finally:
+            self._queue.allowed_writes = "rows"
+
     def _accept(self, record: Record, result: Outputs) -> None:
+        if self._must_rerun:
+            raise PollEnded
         if self._run.to is None and not all(map(itemgetter(0), result)):
             raise _no_topic(record)
         for topic, output in result:
@@ -432,15 +481,24 @@ class ProcessWorker(GroupWorker):
         """Return each key's last output of the current poll to a cluster's table, by canonical key."""
         if backend is not self._run._backend:
             return {}
+        rows = self.earlier_rows(topic, spelling)
+        return rows if self._yields is None else ChainMap(self.yielded_rows(topic, spelling), rows)
+
+    def earlier_rows(self, topic: str, spelling: Spelling) -> dict[bytes, Record]:
+        """Return the part of `pending_rows` that is from finished records."""
         name = topic, spelling.name
         outputs = self._outputs.get(topic, ())
         count, rows = self._rows.get(name) or (0, {})
         if count < len(outputs):
             _add_rows(rows, topic, outputs[count:], spelling)
             self._rows[name] = len(outputs), rows
+        return rows
+
+    def yielded_rows(self, topic: str, spelling: Spelling) -> dict[bytes, Record]:
+        """Return the part of `pending_rows` that the handler has yielded in this call, and that a failure discards."""
         if self._yields is None:
-            return rows
-        # These have their own index, because they are discarded if the handler fails.
+            return {}
+        name = topic, spelling.name
         record, results, indexes = self._yields
         count, yielded = indexes.get(name, (0, {}))
         if count < len(results):
@@ -450,7 +508,7 @@ class ProcessWorker(GroupWorker):
             self._run._checked(self.buffer_of, record, result) for result in results_of(results[count:])
         )
         _add_rows(yielded, topic, [output for to, output in checked if to == topic], spelling)
-        return ChainMap(yielded, rows)
+        return yielded
 
     async def _retry(self, record: Record, retry: NextAttempt | None) -> Any:
         self.row_changes.claims.release()  # other writers must not wait for the delay
@@ -476,7 +534,8 @@ class ProcessWorker(GroupWorker):
         if isinstance(error, RowConflict):
             self._must_repeat = True
             self._run.log_repeat(len(self._handled.records))
-            self.row_changes.on_conflict(self._handled.records)
+            if (final := self.row_changes.on_conflict(self._handled.records)) is not None:
+                return with_origin(final, self._handled.records)
         else:
             self._on_commit_rejected(len(self._handled.records), error)
         failure = self._handled.failure
@@ -486,10 +545,23 @@ class ProcessWorker(GroupWorker):
         self._buffers = {}
         if self._run.to is not None:
             self.buffer_of(self._run.to)  # a missing topic must not be blamed on a record
-        handled, rest = await self._poll_and_handle(1 if self._singly else self.row_changes.records_max)
+        limits = 1 if self._singly else None, self.row_changes.records_max, self._rerun_records_max
+        self._must_rerun = False
+        handled, rest = await self._poll_and_handle(min(filter(None, limits), default=None))
+        self._avoid_reruns(len(handled.records))
         self._singly = max(0, self._singly - len(handled.records))
         await self._rewind(rest)
         return handled
+
+    def _avoid_reruns(self, finished: int) -> None:
+        """Keep the next polls as small as one that ended with a rerun, which repeats the handler's side effects."""
+        self._polls_since_rerun += 1
+        if self._must_rerun:
+            self._rerun_records_max = max(1, finished)
+            self._polls_since_rerun = 0
+        elif self._rerun_records_max is not None and self._polls_since_rerun % POLLS_PER_DOUBLING == 0:
+            doubled = 2 * self._rerun_records_max
+            self._rerun_records_max = doubled if doubled < self.consumer.config.max_poll_records else None
 
     async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
         """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
@@ -501,19 +573,22 @@ class ProcessWorker(GroupWorker):
         self._handled = Handled([], 0, 0, 0)
         try:
             with producer.transaction(self.consumer) if run.exactly_once else nullcontext() as transaction:
+                if transaction is not None:
+                    self._queue = state_of(transaction)[0].queue
+                    self._queue.allowed_writes = "rows"  # repeating such a write is harmless
                 writes.is_handling = True
                 self._handled = handled = await handle()
                 writes.is_handling = False
-                # A task that the handler has left behind must not see them as both pending and stored.
-                sent = self.take_outputs()
-                self.written_topics.update(sent)
-                writes.flush(sent)
-                results = {topic: producer.send_many(topic, outputs) for topic, outputs in sent.items()}
-                if not run.exactly_once:
-                    producer.flush()
+                writes.flush(self._outputs)
+                if transaction is None:
+                    sent = self._send_unprotected()
                     self.consumer.commit()
-                self.row_changes.check(transaction, sent, results)
+                else:
+                    sent, results = self._send_outputs()
+                    self.row_changes.check(transaction, sent, results)
         except RowConflict as conflict:
+            if not run.exactly_once:
+                await self._rewind(self._handled.records)
             return self._on_aborted(conflict)
         except CommitFailedError as error:
             return self._on_aborted(error) or self._poll_interval_error()
@@ -523,6 +598,22 @@ class ProcessWorker(GroupWorker):
             self._report(handled, sum(map(len, sent.values())) - letters)
             run.history.on_commit()
         return handled.failure
+
+    def _send_outputs(self) -> tuple[dict[str, list[Output]], dict[str, SentMany]]:
+        """Send the outputs of the poll, and return them with their futures."""
+        # A task that the handler has left behind must not see them as both pending and stored.
+        sent = self.take_outputs()
+        self.written_topics.update(sent)
+        self.row_changes.keep_later_fields(sent)
+        return sent, {topic: self._producer.send_many(topic, outputs) for topic, outputs in sent.items()}
+
+    def _send_unprotected(self) -> dict[str, list[Output]]:
+        """Write the outputs of the poll without a transaction, and return them. Raises RowConflict instead."""
+        with self._run.sending_lock if self.row_changes.has_reads else nullcontext():
+            self.row_changes.check_unsent(lambda table: self.earlier_rows(table.topic, table.spelling))
+            sent, _ = self._send_outputs()
+            self._producer.flush()
+        return sent
 
     async def _on_output_rejected(self, error: Exception) -> BaseException | None:
         """Handle output that the broker rejected by retrying the last poll one record at a time."""
@@ -537,6 +628,14 @@ class ProcessWorker(GroupWorker):
             if isinstance(aborted.__cause__, _REJECTIONS):
                 return self._run.sizes.explained(aborted.__cause__)  # the dead letter was rejected too
             return None  # the record is read again, and `on_error` applies again
+
+
+def handling_worker(backend: object) -> ProcessWorker | None:
+    """Return the worker whose handler is the caller, if it writes to a cluster."""
+    worker = current_worker.get()
+    if not (isinstance(worker, ProcessWorker) and worker.runs_on(backend)):
+        return None
+    return worker if worker.row_changes.writes.is_handling and handler_call.get() != [] else None
 
 
 @contextmanager

@@ -5,34 +5,35 @@
           +----------------------------------------------------------------------------------------+
 
 `topics/overwrites.py` defines a rival. Plain writes ignore claims, so each further conflict makes the polls smaller.
-If even a single record keeps losing, the worker backs off and keeps trying. It overwrites a rival, with a warning, if
-it has no transaction, and on Apache Kafka, whose clients cannot see past an open transaction.
+If even a single record keeps losing, the worker backs off and keeps trying. It makes no claims on Apache
+Kafka, where they would hide rows from lookups. Without a transaction it makes none either, and checks before it sends.
 
 The handler's own records are not rivals (`own_writes.py`). Those of a thread that works for the handler are, and would
 win for ever. Such a thread is in this process and is idle while the worker backs off, so after `LOCAL_LOSSES_MAX` losses
-to writers like that, the worker overwrites them too.
+to writers like that, the worker ends the run.
 """
 
 from __future__ import annotations
 
+import sys
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.client.groups.row_claims import RowClaims, wait_until
 from streamlog.client.transactions.transaction import Transaction, state_of
+from streamlog.errors import IllegalStateError
 from streamlog.record import NO_TIMESTAMP, Record, RecordMetadata
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.own_writes import OwnWrites
     from streamlog.client.groups.processing import Output
-    from streamlog.client.groups.row_claims import RowClaims
     from streamlog.client.producing.producer_batch import SentMany
-    from streamlog.client.row_reads import RowRead
-    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress, Rivals
+    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress, Rivals, RowRead
     from streamlog.client.topics.table_rows import TableRows
     from streamlog.runtime.limited_log import LimitedLog
 
@@ -42,12 +43,6 @@ LOCAL_LOSSES_MAX: Final = 10
 _STARVED: Final = (
     "the worker is starved: in each of %d attempts at one record, another writer changed a row of %s after the "
     "handler had read it. It keeps trying. Change such rows only with update() or process(), which take turns"
-)
-_REMEDY: Final = "Keep exactly_once=True, and change the row elsewhere only with update() or process()"
-_SEND_REMEDY: Final = "Return the row from the handler, and publish its progress in another table"
-_HELPER_REMEDY: Final = (
-    "If the handler sends the row from another thread, call that thread's function through "
-    "contextvars.copy_context().run. Otherwise change the row only with update() or process()"
 )
 
 
@@ -65,8 +60,6 @@ class RowChanges:
         self._log = log
         self._can_abort = can_abort
         self._reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
-        self._last_reads: dict[TableRows, dict[bytes, RowRead]] = defaultdict(dict)
-        """The reads that a `write` in the handler may be based on."""
         self._rivals: dict[Overwrites, Rivals] = {}
         """The result of the current poll's check."""
         self._changes: dict[Overwrites, list[PartitionChanges]] = {}
@@ -92,58 +85,90 @@ class RowChanges:
 
     def begin(self) -> None:
         self._reads.clear()
-        self._last_reads.clear()
         self._rivals = {}
         self._changes = {}
         self.writes.clear()
 
     def note_read(self, table: TableRows, read: RowRead) -> None:
-        """Note a lookup. An output may depend on the first one of its key, but a warning must assume the last."""
+        """Note a lookup. An output may depend on the first one of its key."""
         reads = self._reads[table]
         if not reads:
             self.writes.watch(table.topic)
-        self._last_reads[table][read.key] = read
-        if read.key not in reads or not self._can_abort or table.overwrites.is_remote:
-            reads[read.key] = read
+        reads.setdefault(read.key, read)
 
-    def take_read(self, table: TableRows, key: bytes) -> RowRead | None:
-        """Return the last read of a row that the handler changes itself. No later write is based on that read."""
-        return self._last_reads[table].pop(key, None)
+    @property
+    def has_reads(self) -> bool:
+        return bool(self._reads)
 
-    def add_handlers_records(self, part: PartitionChanges) -> None:
+    def keep_later_fields(self, outputs: Mapping[str, list[Output]]) -> None:
+        """Give each output the fields of the row that was read which only a later version of its class knows."""
+        for table, reads in list(self._reads.items()):
+            unaffected = set()
+            for index, output in enumerate(own := outputs.get(table.topic, [])):
+                if (key := output.key if isinstance(output, Record) else output[0]) in unaffected:
+                    continue
+                row = output if isinstance(output, Record) else Record(table.topic, key=key, value=output[1])
+                read = reads.get(key) or (key is not None and reads.get(table.spelling.identify(row)))
+                value = row.value
+                if read and read.value is not None and value is not None:
+                    value = table.versions.merged(read.value, value, only_later=True)
+                if value is row.value:
+                    unaffected.add(key)
+                else:
+                    own[index] = replace(row, value=value) if row is output else (key, value)
+
+    def check_unsent(self, pending_rows: Callable[[TableRows], Mapping[bytes, Record]]) -> None:
+        """Examine the outputs of a worker without a transaction, which cannot undo them. Raises RowConflict."""
+        for table, reads in list(self._reads.items()):
+            rows = {
+                key: replace(row, offset=sys.maxsize)
+                for key, row in pending_rows(table).items()
+                if key in reads
+            }
+            if rows:
+                part, rivals = table.overwrites.unsent_changes(reads, rows, table.latest_records(list(rows)))
+                rivals.committed = [
+                    (change, rival)
+                    for change, rival in rivals.committed
+                    if rival
+                    not in self.writes.by_handler.stored_in(change.read.found.topic_id, rival.partition)
+                ]
+                self._changes[table.overwrites] = [part]
+                self._rivals[table.overwrites] = rivals
+        self._must_yield = False
+        self._has_lost = any(rivals.committed for rivals in self._rivals.values())
+        if self._has_lost:
+            raise RowConflict
+
+    def check(
+        self, transaction: Transaction, outputs: Mapping[str, Sequence[Output]], sent: Mapping[str, SentMany]
+    ) -> None:
+        """Examine the outputs of a poll before its commit. Raises RowConflict."""
+        tables = [table for table in list(self._reads) if table.topic in sent]
+        if tables:
+            backend, ongoing = state_of(transaction)
+            backend.write_all(ongoing)
+        for table in tables:
+            written = map(_written, outputs[table.topic], sent[table.topic].result())
+            if parts := table.overwrites.changes(self._reads[table], written):
+                for part in parts:
+                    self._add_handlers_records(part)
+                self._changes[table.overwrites] = parts
+        if self._changes and (
+            not wait_until(self.claims.runtime, self._is_decided) or self._must_yield or self._has_lost
+        ):
+            raise RowConflict
+
+    def _add_handlers_records(self, part: PartitionChanges) -> None:
         """Count what the handler has sent or written among the own records of some changes."""
         known = self.writes.by_handler.stored_in(part.changes[0].read.found.topic_id, part.number)
         if known.offsets:
             part.own_offsets = known.offsets.union(part.own_offsets)
         part.own_contents = known.contents
 
-    def check(
-        self,
-        transaction: Transaction | None,
-        outputs: Mapping[str, Sequence[Output]],
-        sent: Mapping[str, SentMany],
-    ) -> None:
-        """Examine the outputs of a poll before its commit. Raises RowConflict."""
-        tables = [table for table in list(self._reads) if table.topic in sent]
-        if tables and transaction is not None:
-            backend, ongoing = state_of(transaction)
-            backend.write_all(ongoing)
-        for table in tables:
-            written = map(_written, outputs[table.topic], sent[table.topic].result())
-            if parts := table.overwrites.changes(self._reads[table], written):
-                table.check_fields(parts)
-                for part in parts:
-                    self.add_handlers_records(part)
-                self._changes[table.overwrites] = parts
-        if not self._changes or not self._can_abort:
-            return
-        if any(table.is_remote for table in self._changes):
-            return
-        if not self.claims.wait_until(self._is_decided) or self._must_yield:
-            raise RowConflict
-        if self._has_lost and not (self._local_losses + 1 >= LOCAL_LOSSES_MAX and self._is_loss_local()):
-            raise RowConflict
-        self._changes = {}
+    @property
+    def _makes_claims(self) -> bool:
+        return self._can_abort and not any(table.is_remote for table in self._changes)
 
     def _is_decided(self) -> bool:
         """Look for rivals. Return False if the worker should wait for their transactions to end."""
@@ -152,7 +177,7 @@ class RowChanges:
         is_undecided = any(rivals.undecided for rivals in found)
         self._has_lost = self._has_moved() or any(rivals.committed for rivals in found)
         self._must_yield = any(self.claims.yields_to(ticket) for rivals in found for ticket in rivals.tickets)
-        if is_undecided and self.claims.ticket is None:
+        if is_undecided and self.claims.ticket is None and self._makes_claims:
             self._must_yield = True  # the other transaction may be waiting for this one
         return self._has_lost or self._must_yield or not is_undecided
 
@@ -170,12 +195,7 @@ class RowChanges:
         )
 
     def on_commit(self, records: list[Record]) -> None:
-        """Note the commit of some input records, and warn of the changes that it has overwritten."""
-        writer = f"group {self._consumer.config.group_id!r}"
-        for table, parts in self._changes.items():
-            table.warn(parts, writer, _REMEDY, may_be_cache=True)
-        for table, rivals in self._rivals.items():
-            table.report({change.read.key for change, _ in rivals.committed}, writer, _HELPER_REMEDY)
+        """Note the commit of some input records."""
         if not self._repeated or not records:
             return
         self._losses = self._local_losses = 0
@@ -193,9 +213,8 @@ class RowChanges:
     def is_repeating(self) -> bool:
         return bool(self._repeated)
 
-    def on_conflict(self, records: list[Record]) -> None:
-        """Prepare to handle the records of an aborted transaction again."""
-        self._warn_of_early_writes()
+    def on_conflict(self, records: list[Record]) -> IllegalStateError | None:
+        """Prepare to handle the records of a poll again. Return the error that ends the run, if any."""
         is_local = False
         if self._repeated and self._has_lost and not self._must_yield:
             if len(records) == 1:
@@ -208,26 +227,31 @@ class RowChanges:
             table: [change.written for part in parts for change in part.changes]
             for table, parts in self._changes.items()
         }
-        self.claims.claim(rows)
+        if is_local and self._local_losses + 1 >= LOCAL_LOSSES_MAX:
+            return self._helper_thread_error()
+        if self._makes_claims:
+            self.claims.claim(rows)
         self.writes.contested = {table.topic: {row.key for row in written} for table, written in rows.items()}
         self.writes.clear()
         if self._losses:
             self.claims.back_off(self._losses)
         is_writer_independent = bool(self.writes.by_others.pending)
         self._local_losses = self._local_losses + 1 if is_local and not is_writer_independent else 0
+        return None
 
-    def _warn_of_early_writes(self) -> None:
-        """Warn if a record that the handler has sent itself has replaced a rival. The abort does not undo that."""
-        for table, reads in list(self._last_reads.items()):
-            keys = set()
-            rivals = self._rivals.get(table.overwrites)
-            for change, rival in rivals.committed if rivals else ():
-                known = self.writes.by_handler.stored_in(change.read.found.topic_id, rival.partition)
-                read = reads.get(change.read.key)
-                is_unseen = read is not None and replace(change, read=read).is_rival(rival)
-                if is_unseen and rival.offset < known.last_plain.get(change.written.key, -1):
-                    keys.add(change.read.key)
-            table.overwrites.report(keys, "send() in a handler", _SEND_REMEDY)
+    def _helper_thread_error(self) -> IllegalStateError:
+        topic, key = next(
+            (table.topic, change.read.key)
+            for table, rivals in self._rivals.items()
+            for change, _ in rivals.committed
+        )
+        return IllegalStateError(
+            f"in {LOCAL_LOSSES_MAX} attempts at one record, another thread of this process changed the row {key!r:.80} "
+            f"of {topic!r} after the handler had read it. If that thread works for the handler, call its function "
+            "through contextvars.copy_context().run. Otherwise change the row only with update() or process()",
+            topic=topic,
+            is_mistake=True,
+        )
 
     def _note_loss(self) -> None:
         self._losses += 1
@@ -258,7 +282,7 @@ class RowChanges:
         if not repeated:  # they were deleted, or another member has them
             self.end_repetition()
             return records, []
-        if not self.claims.wait_until(lambda: self.claims.is_first(self._progress)):
+        if not wait_until(self.claims.runtime, lambda: self.claims.is_first(self._progress)):
             return [], records
         return repeated, later
 

@@ -43,11 +43,27 @@ def ticket_of(headers: Headers) -> Ticket | None:
     return _TICKET.unpack(data) if data and len(data) == _TICKET.size else None
 
 
+def wait_until(runtime: Runtime, condition: Callable[[], bool], wait_ms: int = WAIT_MS) -> bool:
+    """Wait for other writers for up to about `wait_ms`, and return whether a condition holds."""
+    waited_ms = 0
+    while not condition():
+        if waited_ms >= wait_ms:
+            return False
+        waited_ms += pause(runtime, waited_ms)
+    return True
+
+
+def pause(runtime: Runtime, waited_ms: int) -> int:
+    pause_ms = min(1 + waited_ms // 2, PAUSE_MS_MAX)
+    runtime.waiter().wait(pause_ms)
+    return pause_ms
+
+
 class RowClaims:
     """The claims of one worker. Its producer is created at the first conflict."""
 
     def __init__(self, runtime: Runtime, make_producer: Callable[[], Producer]) -> None:
-        self._runtime = runtime
+        self.runtime = runtime
         self._make_producer = make_producer
         self._producer: Producer | None = None
         self._transaction: Transaction | None = None
@@ -57,7 +73,7 @@ class RowClaims:
 
     def claim(self, rows: Mapping[Overwrites, list[Record]]) -> None:
         """Replace the claims with copies of some aborted records. An earlier ticket is kept."""
-        runtime = self._runtime
+        runtime = self.runtime
         ticket = self.ticket or (runtime.clock.wall_ns(), runtime.random.getrandbits(32))
         self.release()
         self.ticket = ticket
@@ -93,24 +109,10 @@ class RowClaims:
                     return False
         return True
 
-    def wait_until(self, condition: Callable[[], bool]) -> bool:
-        """Wait for up to `WAIT_MS`, and return whether a condition holds."""
-        waited_ms = 0
-        while not condition():
-            if waited_ms >= WAIT_MS:
-                return False
-            waited_ms += self._pause(waited_ms)
-        return True
-
     def back_off(self, losses: int) -> None:
         """Leave time for the calls of `update` that began before the claim, and for a burst of plain writes."""
         doublings = min(losses, WAIT_MS.bit_length())
-        self._runtime.waiter().wait(min(2**doublings, WAIT_MS))
-
-    def _pause(self, waited_ms: int) -> int:
-        pause_ms = min(1 + waited_ms // 2, PAUSE_MS_MAX)
-        self._runtime.waiter().wait(pause_ms)
-        return pause_ms
+        self.runtime.waiter().wait(min(2**doublings, WAIT_MS))
 
     def release(self) -> None:
         """End the claims, if there are any."""

@@ -33,7 +33,6 @@ from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing,
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.producing.watched_topics import send_outgoing, send_record, watchers
-from streamlog.client.row_reads import forget_reads
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
@@ -96,8 +95,6 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         self._serializer = serializer
         self._tombstones = tombstones
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
-        if config.transactional_id is None:
-            forget_reads()  # the caller's own sends must not look like another writer's
 
     def __repr__(self) -> str:
         return repr(self._backend)
@@ -376,7 +373,6 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             raise unknown_argument(self.flush, others)
         forks.notice()
         self._backend.check_open()
-        forget_reads()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
         self._tombstones.finish()
 

@@ -37,7 +37,7 @@ from streamlog.client.services import queue_topics
 from streamlog.client.services.cluster_clients import admin_of, runs_of
 from streamlog.client.services.letters import make_topic
 from streamlog.client.signatures import typed_as
-from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ATTEMPTS_MAX, ShareConsumerConfig, ShareGroupConfig
@@ -240,7 +240,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             reject_argument(
                 "topic", topic, "a topic that this group reads, because skip_if_unfinished is set"
             )
-        warn_if_in_transaction("schedule()", name_of(topic))
+        check_outside_transaction("schedule()", name_of(topic))
         return schedule_of(self._cluster, self.group_id).add(
             topic,
             value,

@@ -1,4 +1,4 @@
-"""The fields of a table's rows that only its other declarations know: `update` keeps them, and `write` warns."""
+"""The fields of a table's rows that only its other declarations know, and that `update` and `process` keep."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.log_follower import LogFollower
@@ -44,23 +43,11 @@ class ClassVersions:
     def _own(self) -> Encoding:
         return encoding_of(self._formats.value)
 
-    def merged(self, old: bytes, new: bytes) -> bytes:
-        """Return a new value with the fields of the old one that this declaration does not know."""
-        others = self._others(old, new).every
-        return with_foreign_fields(old, new, self._own.types, others).data if others else new
-
-    def check_replacement(self, old: bytes, new: bytes, remedy: str) -> None:
-        """Warn if a new value lacks a value of the old one that only a later declaration knows."""
-        later = self._others(old, new).later
-        names = with_foreign_fields(old, new, self._own.types, later).valued_names if later else []
-        if names:
-            pitfalls.warn(
-                "lost-update",
-                f"topic {self._topic!r}",
-                f"a row was read with get() and written back without its field {names[0]!r}, which only a later "
-                "declaration of the topic knows",
-                remedy=remedy,
-            )
+    def merged(self, old: bytes, new: bytes, *, only_later: bool = False) -> bytes:
+        """Return a new value with the fields of the old one that other declarations know, and this one does not."""
+        others = self._others(old, new)
+        chosen = others.later if only_later else others.every
+        return with_foreign_fields(old, new, self._own.types, chosen) if chosen else new
 
     def _others(self, old: bytes, new: bytes) -> _Others:
         """Return the other declarations, or none if the two values show that they cannot matter."""

@@ -11,34 +11,36 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, cast
 
 from msgspec import Struct
 
-from streamlog import pitfalls
-from streamlog.client.cluster_core import runtime_of
-from streamlog.client.groups.row_claims import ticket_of
+from streamlog.client.cluster_core import backend_of, runtime_of
+from streamlog.client.groups.row_claims import WAIT_MS, ticket_of, wait_until
 from streamlog.client.reading.decided_offsets import DecidedOffsets, joined_ranges
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
 from streamlog.client.topics.table_replica import replica_of
-from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
-    from streamlog.client.row_reads import RowRead
+    from streamlog.client.backend import RemoteBackend
     from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.client.topics.stored_rows import Found
     from streamlog.core.replica.key_claims import Ticket
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
-CHECK_MS_PER_SECOND: Final = 20
-"""The time that a table may spend on reading its log only to warn. Beyond it, writes are not checked."""
-KAFKA_REMEDY: Final = (
-    "Send each change to a topic with the row's key, and let one process() group write the table"
-)
 Progress = dict[tuple[str, int], DecidedOffsets]
 """By topic ID and partition, what a caller's earlier checks have learned about open transactions."""
+
+
+class RowRead(Struct, gc=False):
+    """One lookup of a stored row, by its canonical key."""
+
+    key: bytes
+    value: bytes | None
+    found: Found
 
 
 class Change(Struct):
@@ -85,11 +87,8 @@ class Overwrites:
         self._cluster = cluster
         self._follower = LogFollower(cluster, topic)
         self._spelling = spelling
-        self._busy_until_ns = 0
-        self._clock = runtime_of(cluster).clock
         self.topic = topic
         self.is_remote = self._follower.is_remote
-        self.now_ms = self._clock.monotonic_ms
 
     def changes(self, reads: Mapping[bytes, RowRead], written: Iterable[Record]) -> list[PartitionChanges]:
         """Match a caller's reads with its records, which have offsets and are in the order of sending."""
@@ -106,9 +105,19 @@ class Overwrites:
                 parts.append(PartitionChanges(number, {record.offset for record in records}, changes))
         return parts
 
+    def unsent_changes(
+        self, reads: Mapping[bytes, RowRead], rows: Mapping[bytes, Record], latest: Mapping[bytes, Record]
+    ) -> tuple[PartitionChanges, Rivals]:
+        """Match reads with rows that are about to be sent, and find the rivals among the keys' latest records."""
+        changes = {key: Change(reads[key], row) for key, row in rows.items()}
+        found = [(changes[key], record) for key, record in latest.items() if key in changes]
+        rivals = Rivals([(change, record) for change, record in found if change.is_rival(record)])
+        return PartitionChanges(-1, (), list(changes.values())), rivals
+
     def has_moved(self, parts: list[PartitionChanges]) -> bool:
         """Return whether the topic was recreated or has gained partitions since one of the reads."""
-        topic_id, views = self._follower.views()
+        with self._without_waiting():
+            topic_id, views = self._follower.views()
         lookups = (change.read.found for part in parts for change in part.changes)
         return any(found.topic_id != topic_id or len(found.views) != len(views) for found in lookups)
 
@@ -117,43 +126,32 @@ class Overwrites:
         rivals = Rivals()
         for part in parts:
             if (before := _contested_view(part)) is not None:
-                self._add_rivals(rivals, part, before, progress)
+                with self._without_waiting():
+                    self._add_rivals(rivals, part, before, progress)
         return rivals
 
-    def warn(
-        self, parts: list[PartitionChanges], writer: str, remedy: str, *, may_be_cache: bool = False
-    ) -> None:
-        """Warn if changes that are stored for good have overwritten committed ones.
+    def _without_waiting(self) -> AbstractContextManager[None]:
+        """On Apache Kafka, do not wait for this process's commits, which the caller's open transaction may hide."""
+        if not self.is_remote:
+            return nullcontext()
+        return cast("RemoteBackend", backend_of(self._cluster)).own_commits.ignored()
 
-        With `may_be_cache`, it is no loss if two callers have filled an absent row with the same value.
-        """
-        if not any(map(_contested_view, parts)):
-            return
-        started_ns = self._clock.monotonic_ns()
-        if self._busy_until_ns > started_ns + 10**9 or pitfalls.is_ignored("lost-update"):
-            return
+    def overwritten_key(self, parts: list[PartitionChanges]) -> bytes | None:
+        """Return the key of a change that has a rival, if any. An open transaction's record may yet be aborted."""
+
+        def is_decided() -> bool:
+            nonlocal rivals
+            rivals = self.rivals(parts, progress)
+            return bool(rivals.committed) or not rivals.undecided
+
+        if parts and self.has_moved(parts):
+            return parts[0].changes[0].read.key
         rivals = Rivals()
-        with suppress(StreamlogError):  # the write has succeeded
-            rivals = self.rivals(parts, {})
-        spent_ns = self._clock.monotonic_ns() - started_ns
-        self._busy_until_ns = max(self._busy_until_ns, started_ns) + spent_ns * 1000 // CHECK_MS_PER_SECOND
-        keys = {
-            change.read.key
-            for change, rival in rivals.committed
-            if not (may_be_cache and change.read.value is None and rival.value == change.written.value)
-        }
-        self.report(keys, writer, remedy)
-
-    def report(self, keys: Collection[bytes], writer: str, remedy: str) -> None:
-        """Warn that changes to some rows were overwritten, if there are any."""
-        if keys:
-            pitfalls.warn(
-                "lost-update",
-                f"{writer} on topic {self.topic!r}",
-                f"it overwrote a change that another writer made to the row {min(keys)!r:.80} after get() had read it",
-                count=len(keys),
-                remedy=KAFKA_REMEDY if self.is_remote else remedy,
-            )
+        progress: Progress = {}
+        runtime = runtime_of(self._cluster)
+        # Two transactions can wait for each other. With different limits, one of them still commits.
+        wait_until(runtime, is_decided, WAIT_MS // 2 + runtime.random.getrandbits(9))
+        return next((change.read.key for change, _ in rivals.committed + rivals.undecided), None)
 
     def open_records(self, records: Sequence[Record], progress: Progress) -> Iterator[Record]:
         """Yield what open transactions have written to the keys of some records. This needs a directory."""
@@ -177,12 +175,13 @@ class Overwrites:
         if not by_key:
             return
         if self.is_remote:
-            decided = [range(before.last_stable_offset, views[number].last_stable_offset)]
-            undecided = []
-        else:
-            offsets = self._offsets_at(progress, topic_id, number, before)
-            decided = self._advance(offsets, number, views[number])
-            undecided = [batch for batch in _open_ranges(offsets) if batch.start not in part.own_offsets]
+            self._add_remote_rivals(
+                rivals, part, by_key, before.last_stable_offset, views[number].last_stable_offset
+            )
+            return
+        offsets = self._offsets_at(progress, topic_id, number, before)
+        decided = self._advance(offsets, number, views[number])
+        undecided = [batch for batch in _open_ranges(offsets) if batch.start not in part.own_offsets]
         for ranges, found in (decided, rivals.committed), (undecided, rivals.undecided):
             for record in self._read(number, ranges, by_key):
                 change = by_key[record.key]
@@ -190,6 +189,37 @@ class Overwrites:
                     rivals.tickets.add(ticket)
                 elif not part.is_own(record) and change.is_rival(record):
                     found.append((change, record))
+
+    def _add_remote_rivals(
+        self,
+        rivals: Rivals,
+        part: PartitionChanges,
+        by_key: dict[bytes | None, Change],
+        start: int,
+        stable: int,
+    ) -> None:
+        """Add the rivals on Apache Kafka, whose clients cannot tell what is committed after an open transaction."""
+        stable = max(start, stable)
+        records = self._read(part.number, [range(start, stable)], by_key) if start < stable else []
+        partition = self._cluster.topic(self.topic)[part.number]
+        first_own = min(change.written.offset for change in part.changes)
+        offset = stable
+        end = max(change.written.offset for change in part.changes)
+        while offset < end:
+            if offset in part.own_offsets:
+                offset += 1
+            elif unstable := partition.read(
+                offset, min(end - offset, 1_000), isolation_level="read_uncommitted"
+            ):
+                records += [record for record in unstable if record.key in by_key]
+                offset = unstable[-1].offset + 1
+            else:
+                break
+        for record in records:
+            if not part.is_own(record) and by_key[record.key].is_rival(record):
+                # The caller's own transaction keeps a record after its first one from ever becoming stable.
+                found = rivals.undecided if stable <= record.offset < first_own else rivals.committed
+                found.append((by_key[record.key], record))
 
     def _offsets_at(
         self, progress: Progress, topic_id: str, number: int, view: ReplicaState

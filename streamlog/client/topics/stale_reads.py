@@ -1,24 +1,24 @@
-"""Warn if a read lacks records that its caller expects: those of a stopped query, or of its own `process` worker."""
+"""The records that a read may lack although its caller expects them: a stopped query's, and its own worker's."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streamlog import pitfalls
-from streamlog.client.cluster_core import backend_of, runtime_of
-from streamlog.client.groups.processing import ProcessWorker
-from streamlog.client.groups.worker import current_worker
+from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
+from streamlog.client.groups.processing import handling_worker
+from streamlog.client.groups.row_claims import wait_until
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.services.sql_exports import CATALOGUE, sql_export
 from streamlog.client.services.staleness import CHECK_SECONDS
 from streamlog.client.topics.table_replica import replica_of
-from streamlog.errors import StreamlogError
+from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from streamlog.client.reading.record_decoder import Spelling
     from streamlog.client.services.cluster_clients import ClusterClients
 
 
@@ -49,24 +49,56 @@ class QueryCheck:
         return any(name in value.lower() for part in parts for value in part.values or () if value)
 
 
-def check_pending_outputs(
+def await_own_outputs(
     cluster: ClusterClients,
     topic: str,
-    keys: Iterable[bytes | None] | None,
-    spelling: Spelling,
+    keys: Collection[bytes | None] | None = None,
+    spelling: Spelling = AS_STORED,
     since_ms: int = 0,
+    *,
+    is_lookup: bool = False,
 ) -> None:
-    """Warn if the calling worker has outputs with these canonical keys, or with any key if `keys` is None."""
-    if not isinstance(worker := current_worker.get(), ProcessWorker):
+    """Ensure that a `process` handler's read of a log finds its worker's outputs with some canonical keys, or any.
+
+    If some are still pending, this interrupts the handler, which is called again after they have been committed.
+    With `is_lookup`, the caller reads a table's current rows, which no open transaction hides in a directory.
+    """
+    backend = backend_of(cluster)
+    if (worker := handling_worker(backend)) is None:
         return
+
+    def is_read(output: object) -> bool:
+        time_ms = output.timestamp if isinstance(output, Record) else NO_TIMESTAMP
+        return time_ms == NO_TIMESTAMP or time_ms >= since_ms
+
     if keys is None:
-        outputs = worker.pending_outputs(backend_of(cluster), topic, None)
+        is_pending = any(map(is_read, worker.pending_outputs(backend, topic, None)))
     else:
-        rows = worker.pending_rows(backend_of(cluster), topic, spelling)
-        outputs = [rows[key] for key in keys if key is not None and key in rows]
-    times_ms = (output.timestamp if isinstance(output, Record) else NO_TIMESTAMP for output in outputs)
-    if any(time_ms == NO_TIMESTAMP or time_ms >= since_ms for time_ms in times_ms):
-        message = (
-            "SQL or read() omits records that this process() handler has returned, which are not stored yet"
+        rows = worker.earlier_rows(topic, spelling)
+        is_pending = any(key in rows for key in keys)
+    yielded = worker.yielded_rows(topic, spelling)
+    if any(is_read(row) for key, row in yielded.items() if keys is None or key in keys):
+        raise IllegalStateError(
+            f"this call cannot see what the process() handler has just yielded to {topic!r}, which is stored only "
+            "after the handler has finished; make the call before that yield, or use a table's get() or items()",
+            topic=topic,
+            is_mistake=True,
         )
-        pitfalls.warn("read-omits-pending-outputs", f"topic {topic!r}", message)
+    if is_pending:
+        worker.rerun()
+    if topic in worker.written_topics and not (is_lookup and not is_remote(cluster)):
+        # The committed outputs may follow a transaction that is still open, such as another worker's.
+        follower = LogFollower(cluster, topic)
+        ends = [view.high_watermark for view in follower.views()[1]]
+
+        def is_stable() -> bool:
+            views = zip(follower.views()[1], ends, strict=False)
+            return all(view.last_stable_offset >= end for view, end in views)
+
+        if not is_stable():
+            worker.row_changes.claims.release()
+            timeout_ms = worker.consumer.config.default_api_timeout_ms
+            wait_until(runtime_of(cluster), lambda: worker.is_stopping or is_stable(), timeout_ms)
+            if not is_stable():
+                worker.rerun()
+        worker.written_topics.discard(topic)

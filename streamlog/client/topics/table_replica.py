@@ -89,7 +89,7 @@ class TableReplica:
         self._views: Sequence[ReplicaState] = ()
         """The offsets of the partitions at the last update."""
         self._updated_ms = self._retry_ms = self._loaded_bytes = self._limit_bytes = 0
-        self.hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
+        self._hidden_writes = HiddenWrites(cluster, topic) if self._follower.is_remote else None
         self._requests = SharedRequests(runtime_of(cluster), self._ends) if self._follower.is_remote else None
         self._newest_response: tuple[int, _Ends] | None = None
         self._indexed: IndexedRows | None = None
@@ -117,7 +117,7 @@ class TableReplica:
                 return self._find_by_scan(*self._follower.views(), keys, spelling, check, update)
             except TooManyStraysError:
                 pass
-        response = None if self._requests is None else self._requests.result()
+        response = self._remote_ends(keys, spelling)
         with self._lock:
             rows = self._updated(response)
             views = self._views
@@ -130,8 +130,6 @@ class TableReplica:
             if self._limit_bytes:
                 self._warn_of_size(index_would_help=spelling.forms is not None and indexed is None)
             return self._find_by_scan(topic_id, views, keys, spelling, check, update)
-        if self.hidden_writes is not None:
-            self.hidden_writes.check(views, keys, spelling)
         is_regular = passes and not rows.has_keyless_records
         return Found(_retained(records, views), views, is_regular, topic_id, is_undecided)
 
@@ -176,8 +174,6 @@ class TableReplica:
         rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
         records = _retained(rows.find(keys, spelling), views)
         is_undecided = update is not None and progress.is_undecided(*update, spelling)
-        if self.hidden_writes is not None:
-            self.hidden_writes.check(views, keys, spelling)
         return Found(records, views, passes and not rows.has_keyless_records, topic_id, is_undecided)
 
     def _find_if_current(self, keys: Collection[bytes | None], spelling: Spelling) -> Found:
@@ -204,15 +200,13 @@ class TableReplica:
 
     def snapshot(self) -> tuple[list[Columns], Sequence[ReplicaState]]:
         """Return the last record of each stored key in each partition, in any order, and the partitions' offsets."""
-        response = None if self._requests is None else self._requests.result()
+        response = self._remote_ends(None, AS_STORED)
         with self._lock:
             rows = self._updated(response)
             views = self._views
             parts = [] if rows is None else list(rows.parts())
         if rows is None:
             parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
-        if self.hidden_writes is not None:
-            self.hidden_writes.check(views, None, AS_STORED)
         starts = [view.log_start_offset for view in views]
         parts = [
             selected_records(part, [offset >= starts[part.partition] for offset in part.offsets])
@@ -239,9 +233,26 @@ class TableReplica:
 
     # -- catching up -----------------------------------------------------------------------------------------
 
+    def _remote_ends(
+        self, keys: Collection[bytes | None] | None, spelling: Spelling
+    ) -> tuple[int, _Ends] | None:
+        """On Apache Kafka, request offsets that include this process's writes of some keys, or of all."""
+        if self._requests is None or self._hidden_writes is None:
+            return None
+        result = self._requests.result
+        response = None
+
+        def request() -> Sequence[ReplicaState]:
+            nonlocal response
+            response = result()
+            return response[1].views
+
+        self._hidden_writes.wait(request, keys, spelling)
+        return response
+
     def _ends(self) -> _Ends:
-        if self.hidden_writes is not None:
-            self.hidden_writes.note_commits()
+        if self._hidden_writes is not None:
+            self._hidden_writes.collect()
         try:
             return _Ends(self._clock.wall_ms(), *self._follower.views())
         except UnknownTopicOrPartitionError:

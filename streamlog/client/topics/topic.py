@@ -130,7 +130,7 @@ class Topic(PartitionedTopic[K, V]):
     ) -> RecordMetadata:
         """Write one record, and wait until it is stored. This method is thread-safe, and works after a fork.
 
-        It is never part of a transaction. To write many records quickly, or atomically, pass the topic to a producer.
+        To write many records quickly, or in a transaction, pass the topic to a producer.
 
         Args:
             value: The value, of the declared type. In a table, None deletes the row of `key`.
@@ -146,6 +146,7 @@ class Topic(PartitionedTopic[K, V]):
             SerializationError: The key or value has the wrong type, or its class could not read it back.
             RecordTooLargeError: The record is larger than the topic's `max.message.bytes`.
             UnknownTopicOrPartitionError: The topic or partition does not exist.
+            IllegalStateError: The caller is in a transaction. A `process` handler may write a table's rows.
         """
         return records_of(self).write(value, key, headers, partition, timestamp)
 
@@ -261,8 +262,8 @@ class Topic(PartitionedTopic[K, V]):
     ) -> Any:
         """Change a row of a table atomically, whatever other threads and processes write.
 
-        If another transaction has written to the key, this waits until it ends. Like `write`, it is never part of
-        a transaction. The row of a JSON class keeps the fields that only other declarations of the topic know.
+        If an open transaction has written to the key, this waits until it ends. The row of a JSON class keeps the
+        fields that only other declarations of the topic know.
 
         Args:
             key: The key, of the declared type.
@@ -280,7 +281,7 @@ class Topic(PartitionedTopic[K, V]):
             UnsupportedOperationError: The topic was not declared with `table=True`, or the cluster is on `kafka://`.
             ConfigError: The function returns None for a row or a default. Or it leaves a row that expires
                 unchanged, and `renew` is omitted. Or `renew` is False, and the table uses `LogAppendTime`.
-            IllegalStateError: The caller's own open transaction has written to the key.
+            IllegalStateError: The caller is in a transaction, or in an exactly-once `process` handler.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.
             SerializationError: The key or the new value does not have the declared type.
@@ -382,7 +383,10 @@ class Topic(PartitionedTopic[K, V]):
 
     def _view(self, *arguments: Any) -> TopicView:
         from streamlog.client.arrow.export import TopicView
+        from streamlog.client.topics.stale_reads import await_own_outputs
 
+        if self._cluster is not None:
+            await_own_outputs(self._cluster, self.name)
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
         return TopicView(
             self.name,

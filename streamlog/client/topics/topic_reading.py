@@ -90,7 +90,7 @@ class TopicReading:
         on_error: str | Callable[[Record, Exception], Any],
     ) -> None:
         """Raise ConfigError or SerializationError if an argument is invalid."""
-        from streamlog.client.topics.stale_reads import check_pending_outputs  # not needed to write
+        from streamlog.client.topics.stale_reads import await_own_outputs  # not needed to write
 
         self.policy = DecodingPolicy("read", on_error)
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
@@ -116,7 +116,7 @@ class TopicReading:
                 spans = stable_ranges(follower.views()[1]).items()
                 self._check_unit(follower.read_spans(spans, frozenset({"timestamp"})))
         if last != 0:
-            check_pending_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
+            await_own_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
 
     def _check_unit(self, parts: Iterable[Columns]) -> None:
         """Raise ConfigError if there are records, and their times show that an argument must be in seconds."""

@@ -16,14 +16,12 @@ from streamlog.client.reading.record_decoder import RecordDecoder
 from streamlog.client.record_serdes import (
     RecordSerializer,
 )
-from streamlog.client.row_reads import RowRead, forget_reads
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.record_sizes import any_size, check_fits, explained
 from streamlog.client.topics.row_update import RowUpdate
-from streamlog.client.topics.table_replica import replica_of
 from streamlog.client.topics.topic_reading import TopicReading
-from streamlog.client.transactions.queue import warn_if_in_transaction
+from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.errors import RecordTooLargeError, SerializationError, UnsupportedOperationError
 from streamlog.errors.wording import invalid_argument
 from streamlog.format.batch import seal_columnar
@@ -124,36 +122,22 @@ class TopicRecords:
         timestamp: int | datetime | None,
     ) -> RecordMetadata:
         """Implement `Topic.write`."""
-        record, read = self.prepared(value, key, headers)
-        written = self.store(record, partition, timestamp)
-        if read is not None:
-            self.rows.check_written(read, record, written)
-        return written
+        return self.store(self.prepared(value, key, headers), partition, timestamp)
 
-    def prepared(self, value: Any, key: Any, headers: HeadersLike | None) -> tuple[Record, RowRead | None]:
-        """Return the checked record of a `write`, and any `get` that it follows. This needs the caller's context."""
+    def prepared(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:
+        """Return the checked record of a `write`. This needs the caller's context."""
         check_open(self.cluster)
-        record = self.serialized(value, key, headers)
-        warn_if_in_transaction("write()", self._name)
-        if self.has_had_lookup:
-            return record, self.rows.check_write(record)
-        if self._formats.is_table:
-            forget_reads(self._name)
-        return record, None
+        check_outside_transaction("write()", self._name, is_row=self._formats.is_table)
+        return self.serialized(value, key, headers)
 
     def store(
         self, record: Record, partition: int | None, timestamp: int | datetime | None
     ) -> RecordMetadata:
         """Write a prepared record by itself."""
         try:
-            written = component_of(self.cluster, _Writer).write(record, partition, timestamp)
+            return component_of(self.cluster, _Writer).write(record, partition, timestamp)
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self.cluster, error) from None
-        if self._is_remote and self._formats.is_table:
-            hidden_writes = replica_of(self.cluster, self._name).hidden_writes
-            assert hidden_writes is not None
-            hidden_writes.note(record.key, written.partition, written.offset)
-        return written
 
     def updating(self, key: Any, function: object, default: Any, renew: object = None) -> RowUpdate:
         """Check the arguments of `Topic.update`, and return its implementation after the first step."""
@@ -170,10 +154,10 @@ class TopicRecords:
             )
         if renew is not None and not isinstance(renew, bool):
             raise invalid_argument("renew", renew, "True, False or None")
+        check_outside_transaction("update()", self._name)
         producer = component_of(self.cluster, _Writer).producer()
         update = RowUpdate(self.cluster, self, producer, key, function, default, renew)
         update.step()
-        warn_if_in_transaction("update()", self._name)
         return update
 
     def serialized(self, value: Any, key: Any, headers: HeadersLike | None) -> Record:

@@ -97,7 +97,7 @@ class TransactionBackend:
         """Raise ConfigError if this backend cannot commit the consumer's offsets in a transaction."""
 
     def written_rows(self, topic: str) -> Iterable[Record]:
-        """Return the keys and offsets that the transaction has just committed to a table that it has read."""
+        """Return the keys and offsets that the transaction has written to a table that it has read."""
         return self.sent_keys.written_rows(topic)
 
     def explained(self, error: BaseException) -> BaseException:

@@ -13,9 +13,8 @@ Invariants:
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
-from streamlog import pitfalls
 from streamlog.errors import ClosedError, IllegalStateError, ProducerBusyError
 
 if TYPE_CHECKING:
@@ -52,6 +51,8 @@ class TransactionQueue:
 
     def __init__(self, config: ProducerConfig, clock: Clock, sent_keys: SentKeys) -> None:
         self.sent_keys = sent_keys
+        self.allowed_writes: Literal["none", "rows", "all"] = "none"
+        """The writes without a producer that a transaction's caller may make. Only `process` allows any."""
         self._transactional_id = config.transactional_id
         self._max_block_ms = config.max_block_ms
         self._clock = clock
@@ -145,17 +146,28 @@ def context_transactions() -> Sequence[TransactionQueue]:
     return [entry.queue for entry in entries if entry in entry.queue and not entry.queue._is_closed]
 
 
-def warn_if_in_transaction(call: str, topic: str) -> None:
-    """Warn if the caller has an open transaction, which `call`, such as `"append()"`, does not take part in.
+def check_outside_transaction(call: str, topic: str, *, is_row: bool = False) -> None:
+    """Raise IllegalStateError if the caller has an open transaction, which `call`, such as `"append()"`, is not in.
 
-    An asyncio method must call this in its task's context, which worker threads do not inherit.
+    `is_row` marks the `write` of a table's row. An asyncio method must call this in its task's context.
     """
-    if queues := context_transactions():
-        message = (
-            f"{call} is not part of the open transaction of {queues[0]._transactional_id!r}, so its "
-            "records stay if that is aborted"
+    for queue in context_transactions():
+        if queue.allowed_writes == "none":
+            advice = (
+                "use producer.send with that producer. For an independent record, use a plain producer, or "
+            )
+            advice += f"call {call} outside the block"
+        elif queue.allowed_writes == "rows" and not is_row:
+            advice = "return the record from the process() handler. For an independent record, use a plain "
+            advice += "producer, or pass exactly_once=False"
+        else:
+            continue
+        raise IllegalStateError(
+            f"{call} on {topic!r} cannot be part of the open transaction of {queue._transactional_id!r}, so an "
+            f"abort would not undo it; {advice}",
+            topic=topic,
+            is_mistake=True,
         )
-        pitfalls.warn("write-outside-transaction", f"topic {topic!r}", message)
 
 
 def nesting_error() -> IllegalStateError:

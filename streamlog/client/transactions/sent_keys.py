@@ -1,35 +1,47 @@
 """The keys that a producer's open transaction has sent to tables, which lookups do not see, and its reads.
 
 A producer reports each batch that it opens. The keys are examined only if the transaction's caller reads the table.
+The commit then fails if one of its rows may be based on a read that was out of date.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
-from streamlog.client.row_reads import RowRead, forget_reads, last_reads, take_read
+from streamlog.errors import IllegalStateError, RowConflictError
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import ProducerBatch
     from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.topics.overwrites import Overwrites
+    from streamlog.client.topics.overwrites import Overwrites, RowRead
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Lock
 
-READS_MAX: Final = 1_000
 BATCHES_MAX: Final = 32
-"""The limits for one table of the check for overwritten changes. A transaction with more batches is not checked."""
-_REMEDY: Final = (
-    "A transaction does not protect its reads. Change one row with update(). To change several together, send the "
-    "request to a topic, and return the rows from a process() handler"
-)
+"""The number of a table's batches above which only the keys and offsets of the written ones are kept."""
 declared_tables: Final[set[str]] = set()
 """The names that this process has declared as tables, in any cluster. Other topics cannot have lookups."""
+
+
+class _WrittenKeys(list[bytes | None]):
+    """The keys of a batch that has been written, with their offsets."""
+
+    def __init__(self, batch: ProducerBatch) -> None:
+        super().__init__(batch.keys)
+        self.partition = batch.partition
+        first = batch.metadata(0).offset
+        self.offsets: Sequence[int] = range(first, first + len(self))
+        if batch.starts is not None:  # it was split
+            self.offsets = [metadata.offset for metadata in batch.metadata_of(0, len(self))]
+
+
+def _keys_of(batch: ProducerBatch) -> list[bytes | None]:
+    """Return the keys of a batch whose delivery result is known."""
+    return _WrittenKeys(batch) if batch.keys and batch.error is None else batch.keys
 
 
 class _Batches:
@@ -47,9 +59,9 @@ class _Batches:
         for index in range(self._replaced, len(self.items)):
             item = self.items[index]
             if not isinstance(item, list):
-                if not item.is_sent:
+                if not item.settle():
                     return
-                self.items[index] = item.keys
+                self.items[index] = _keys_of(item)
             self._replaced = index + 1
 
 
@@ -107,8 +119,13 @@ class SentKeys:
         if topic.name in declared_tables:
             self._batches.setdefault(topic.topic_id, _Batches(topic.name)).add(batch)
 
-    def has(self, topic_id: str, key: bytes, spelling: Spelling, *, is_lookup: bool = False) -> bool:
-        """Return whether a canonical key was sent. With `is_lookup`, note that the caller has missed its record."""
+    def note_read(self, table: Overwrites, read: RowRead, spelling: Spelling) -> None:
+        """Remember the last lookup of a key before it is sent."""
+        if not self._misses_own_record(read.found.topic_id, read.key, spelling):
+            self._reads.setdefault(table, {})[read.key] = read
+
+    def _misses_own_record(self, topic_id: str, key: bytes, spelling: Spelling) -> bool:
+        """Return whether a canonical key was sent, and if so note that a lookup has missed its record."""
         batches = self._batches.get(topic_id)
         if batches is None:
             return False
@@ -118,55 +135,41 @@ class SentKeys:
             if counts is None:
                 counts = self._counts[topic_id, spelling.name] = _KeyCounts(batches, spelling.identify)
             count = counts.current()[key]
-            if count and is_lookup:
+            if count:
                 counts.missed.setdefault(key, count)
         return count > 0
 
-    def note_read(self, read: RowRead) -> None:
-        """Remember the last lookup of a key."""
-        if (table := read.table()) is not None:
-            read.is_taken = True
-            reads = self._reads.setdefault(table, {})
-            if len(reads) < READS_MAX or read.key in reads:
-                reads[read.key] = read
-
-    def take_recent_reads(self) -> None:
-        """Remember the lookups that the caller made just before the transaction began."""
-        for read in filter(take_read, last_reads()):
-            self.note_read(read)
+    @property
+    def has_reads(self) -> bool:
+        return bool(self._reads or self._counts)
 
     def written_rows(self, topic: str) -> Iterator[Record]:
-        """Yield the keys and offsets of a table's batches, if all of them were kept."""
+        """Yield the keys and offsets of a table's batches, which must all have been written."""
         for batches in self._batches.values():
-            kept = [batch for batch in batches.items if not isinstance(batch, list) and batch.settle()]
-            if batches.topic == topic and len(kept) == len(batches.items):
-                for batch in kept:
-                    for index, key in enumerate(batch.keys):
-                        yield Record(topic, batch.partition, batch.metadata(index).offset, key=key)
+            for item in batches.items if batches.topic == topic else ():
+                keys = item if isinstance(item, list) else item.settle() and _keys_of(item)
+                if isinstance(keys, _WrittenKeys):
+                    for key, offset in zip(keys, keys.offsets, strict=True):
+                        yield Record(topic, keys.partition, offset, key=key)
 
-    def on_commit(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
-        """Forget the transaction, and warn if it has overwritten changes that followed its reads."""
-        forget_reads()  # the caller's own commit must not look like another writer's
-        try:
-            self._warn_of_overwrites(written_rows)
-        finally:
-            self.clear()
-
-    def _warn_of_overwrites(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
-        for table, reads in list(self._reads.items()):
-            table.warn(table.changes(reads, written_rows(table.topic)), "a transaction", _REMEDY)
-
-    def warn_of_lost_updates(self) -> None:
-        """Warn of the keys that were sent again after a lookup had missed them."""
+    def check_reads(self, written_rows: Callable[[str], Iterable[Record]]) -> None:
+        """Raise an error if committing the written records would undo a change that a lookup has not seen."""
         for counts in list(self._counts.values()):
             with self._lock:
                 keys = counts.sent_after_miss()
             if keys:
-                pitfalls.warn(
-                    "lost-update",
-                    f"a transaction on topic {counts.batches.topic!r}",
-                    f"it sent the key {keys[0]!r:.80} again after get() had missed its earlier record, which was "
-                    "not committed yet",
-                    count=len(keys),
-                    remedy="Keep the transaction's rows in a dict, and call get() only for the keys that it lacks",
+                raise IllegalStateError(
+                    f"the transaction was aborted, because it sent the key {keys[0]!r:.80} to {counts.batches.topic!r} "
+                    "again after get() had missed its earlier record, which was not committed yet; keep the "
+                    "transaction's rows in a dict, and call get() only for the keys that it lacks",
+                    topic=counts.batches.topic,
+                    is_mistake=True,
+                )
+        for table, reads in list(self._reads.items()):
+            key = table.overwritten_key(table.changes(reads, written_rows(table.topic)))
+            if key is not None:
+                raise RowConflictError(
+                    f"the transaction was aborted, because another writer has written the row {key!r:.80} of "
+                    f"{table.topic!r} since get() read it; run the transaction again",
+                    topic=table.topic,
                 )

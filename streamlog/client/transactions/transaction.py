@@ -156,7 +156,6 @@ class Transaction:
         try:
             self._wait_in_queue(entry)
             backend.exclusively(self._begin, self._ongoing)
-            backend.sent_keys.take_recent_reads()
         except BaseException:
             self._undo_begin(entry)
             raise
@@ -277,10 +276,11 @@ class Transaction:
         """Commit the transaction's records and offsets.
 
         The records become visible to `read_committed` consumers. If the commit fails with one of the first
-        three errors below, the transaction is aborted.
+        four errors below, the transaction is aborted.
 
         Raises:
             TransactionAbortableError: A record could not be written.
+            RowConflictError: A row was read with `get` and sent, and another writer changed it in between.
             CommitFailedError: The consumer lost its partitions.
             ProducerFencedError: A newer producer has the same `transactional_id`.
             IllegalStateError: The transaction is not open.
@@ -294,7 +294,9 @@ class Transaction:
                 raise fresh_copy(self._offsets_error)
             if self._consumer is not None and not self._has_chosen_offsets:
                 self.commit_offsets(self._consumer)
-            self._backend.sent_keys.warn_of_lost_updates()
+            if self._backend.sent_keys.has_reads:
+                self._backend.write_all(self._ongoing)
+                self._backend.sent_keys.check_reads(self._backend.written_rows)
             self._backend.commit(self._ongoing)
             self._ongoing.check_not_aborted_by_close()  # by a signal handler, just before the commit
             self._ongoing.is_committed = True
@@ -309,7 +311,7 @@ class Transaction:
                 raise translated from error
             raise
         self._has_ended = True
-        self._backend.sent_keys.on_commit(self._backend.written_rows)
+        self._backend.sent_keys.clear()
 
     def abort(self) -> None:
         """Abort the transaction.

@@ -12,15 +12,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "omit the timestamp.",
     ),
     Pitfall(
-        "write-outside-transaction",
-        "A write without a producer, such as an event store's `append`, is not part of the surrounding transaction, "
-        "so an abort does not undo it.",
-        "Send the records with the transaction's producer, or return them from the `process` handler. If they "
-        "are independent, write them outside the block, or pass exactly_once=False to `process`. To change "
-        "several keys of an event store together, use `append_many` without a transaction.",
-        "call",
-    ),
-    Pitfall(
         "tombstones-miss-values",
         "After a change of the partitioner or the partition count, tombstones go to other partitions than their "
         "values, which are never deleted.",

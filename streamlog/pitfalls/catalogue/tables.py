@@ -18,26 +18,6 @@ PITFALLS: Final = (
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
     Pitfall(
-        "write-hidden-by-transaction",
-        "On `kafka://`, a lookup stops at a partition's first open transaction, and misses a later write of its process.",
-        "Read the key again after that transaction has ended, and keep the table's transactions short.",
-        "lookup",
-    ),
-    Pitfall(
-        "lost-update",
-        "A row was read with `get` and written back, which undid a change by another writer, by the same "
-        "transaction or by a later version of its class.",
-        "Change the row with `update`, or return it from a `process` handler whose class has all its fields. In a "
-        "transaction, keep the changed rows in a dict.",
-        "row",
-    ),
-    Pitfall(
-        "read-omits-pending-outputs",
-        "SQL or `read` in a `process` handler misses that worker's outputs, which are stored at the end of the poll.",
-        "Use the table's `get` or `items`, which include them, or pass max_poll_records=1 to process().",
-        "read",
-    ),
-    Pitfall(
         "expired-rows-kept",
         "A view, store, join or sink keeps the rows of a table after they have expired, because that writes no "
         "tombstone.",

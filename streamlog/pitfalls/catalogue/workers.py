@@ -17,11 +17,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "`dead_letters` topic.",
         "Resend the letters. For a queue, run `streamlog queues retry NAME`, or `streamlog queues purge NAME --failed`.",
     ),
-    Pitfall(
-        "version-omits-pending-events",
-        "A snapshot or an expected version omits the events that a `process` handler has returned in the current "
-        "poll.",
-        "Pass max_poll_records=1 to process(), which stores each record's events before the next is handled.",
-        "read",
-    ),
 )

@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.reading.latest import selected
+from streamlog.client.reading.record_decoder import AS_STORED
+from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
@@ -150,7 +152,11 @@ class Scan:
         topic = self.topic
         lookup = self.lookup
         parts = self._parts(fields)
-        if lookup is not None and (keys := lookup.keys()) is not None:
+        keys = None if lookup is None else lookup.keys()
+        if topic.cluster is not None:
+            spelling = AS_STORED if lookup is None else lookup.spelling
+            await_own_outputs(topic.cluster, topic.name, keys, spelling, is_lookup=topic.is_table)
+        if lookup is not None and keys is not None:
             # A replica omits most headers, and `*` has a column for the fields of every row of a table.
             needs_scan = topic.is_table and (
                 topic.shows_headers(names) or (new_fields and topic.follows_registry)

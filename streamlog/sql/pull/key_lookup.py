@@ -26,7 +26,6 @@ from streamlog.client.reading import key_forms
 from streamlog.client.reading.indexed_keys import UNUSABLE, IndexedKeys, has_index, search_for
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, stable_ranges
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
-from streamlog.client.topics.stale_reads import check_pending_outputs
 from streamlog.client.topics.stored_rows import Check
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns, columns_of
@@ -153,7 +152,6 @@ class KeyLookup:
         keys = self._written(list(product(*columns)))
         if None in keys:
             return None
-        check_pending_outputs(self._cluster, self._topic.name, keys, self.spelling)
         return {*keys, None}
 
     def _check_windows(self, wanted: list[Any]) -> None:

@@ -28,9 +28,6 @@ mallinfo2 = getattr(ctypes.CDLL(None), "mallinfo2", None) if sys.platform == "li
 
 def shrink_caches():
     metrics.RESERVOIR_VALUES_MAX = 16  # The client's modules copy this when they are imported.
-    from streamlog.client.topics import table_rows
-
-    table_rows.READ_ROWS_MAX = 16
 
 
 @cache

@@ -234,12 +234,11 @@ def test_explicit_serde_takes_precedence(cluster, orders):
         assert pairs(consumer) == [("bob", b'{"id":2}')]
 
 
-def test_handles_read_committed_records_and_write_is_outside_transactions(cluster, orders):
+def test_handles_read_committed_records(cluster, orders):
     with cluster.producer(transactional_id="t") as producer, pytest.raises(KeyError), producer.transaction():
         producer.send(orders, ORDER, "aborted").result()
-        orders.write(ORDER, "alice")
         raise KeyError
-    assert warned() == ["write-outside-transaction"]
+    orders.write(ORDER, "alice")
     with cluster.consumer_group("g", [orders]).consumer(stop_at_end=True) as consumer:
         assert pairs(consumer) == pairs(orders.read()) == [("alice", ORDER)]
     group = cluster.consumer_group("h", [orders], config={"isolation.level": "read_uncommitted"})

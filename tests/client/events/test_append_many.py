@@ -1,6 +1,7 @@
 """Appends to several keys, and appends that are too large."""
 
 import itertools
+from contextvars import Context
 
 import pytest
 
@@ -65,7 +66,7 @@ def test_open_transaction_on_any_key_delays_the_append(cluster):
     with cluster.producer(transactional_id="t") as producer, producer.transaction():
         producer.send("ledger", b"0", key=b"b").result()
         with pytest.raises(StreamlogTimeoutError):
-            store.append_many({"a": [1], "b": [2]}, timeout=0.05)
+            Context().run(store.append_many, {"a": [1], "b": [2]}, timeout=0.05)
         assert store.read("a") == []
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
 from dataclasses import dataclass
 
 import pytest
@@ -178,11 +179,11 @@ def test_transactions_count_once_they_commit(cluster):
             producer.send("accounts", 3, key="a").result()
             plain.send("accounts", 4, key="a").result()
             assert (values(store.read("a")), store.last("a").value) == ([1, 2], 2)
-            other = store.append(NEIGHBOR, [1], expected=0)
+            other = Context().run(store.append, NEIGHBOR, [1], expected=0)
             assert store.read(NEIGHBOR).version == store.last(NEIGHBOR).offset + 1 == other
             for expected in (version, None):
                 with pytest.raises(StreamlogTimeoutError, match="transaction that is still open"):
-                    store.append("a", ["too early"], expected=expected, timeout=0.5)
+                    Context().run(store.append, "a", ["too early"], expected=expected, timeout=0.5)
     assert (values(store.read("a")), store.last("a").value) == ([1, 2, 3, 4], 4)
 
 
@@ -202,7 +203,7 @@ def test_append_waits_for_an_open_transaction_on_its_key(cluster, monkeypatch, c
             waiting = pool.submit(store.append, "a", ["appended"], expected=0)
             assert rejected.wait(30)
             producer.send("accounts", 2, key="a").result()  # it must be able to overtake the append
-            store.append(NEIGHBOR, [1], expected=0)
+            Context().run(store.append, NEIGHBOR, [1], expected=0)
             if not commits:
                 transaction.abort()
         assert isinstance(waiting.exception(), VersionConflictError) == commits
@@ -318,32 +319,3 @@ def test_kafka_explains_why_it_has_no_event_stores(tmp_path):
         with pytest.raises(UnsupportedOperationError, match="KAFKA-2260"):
             accounts(remote)
         assert remote.topics == []
-
-
-def test_append_in_a_transaction_warns_and_its_remedies_do_not(cluster, caplog):
-    store = accounts(cluster)
-    with cluster.producer(transactional_id="t", **SERDES) as producer, ThreadPoolExecutor(1) as pool:
-        with producer.transaction() as transaction:
-            pool.submit(store.append, "b", ["another thread"]).result()
-            producer.send("accounts", "undone", key="a")
-            transaction.abort()
-        store.append("a", ["outside"])
-        assert not caplog.text
-        with producer.transaction() as transaction:
-            store.append("a", ["inside"])
-            transaction.abort()
-    assert "append() is not part of the open transaction of 't'" in caplog.text
-    assert values(store.read("a")) == ["outside", "inside"]
-
-
-@pytest.mark.parametrize("exactly_once", [True, False])
-def test_append_in_process_warns_unless_it_may_be_repeated(cluster, caplog, exactly_once):
-    store = accounts(cluster)
-    cluster.event_store("commands", partitions=2).append(b"a", [b"open"])
-
-    def handle(command):
-        store.append("a", [1])
-
-    group = cluster.consumer_group("g", ["commands"])
-    cluster.process(group, handle, exactly_once=exactly_once, stop_at_end=True)
-    assert ("[write-outside-transaction]" in caplog.text) == exactly_once

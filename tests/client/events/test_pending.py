@@ -7,6 +7,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import Record
+from streamlog.errors import IllegalStateError
 
 KEYS = (b"a", b"d")
 
@@ -48,21 +49,36 @@ def test_read_includes_pending_events_once(cluster, caplog, options):
     assert not caplog.text
 
 
-@pytest.mark.parametrize(
-    "use", [lambda store, key: store.read(key).version, lambda store, key: store.read(key, after=1)]
-)
-def test_versions_warn_of_pending_events(cluster, caplog, use):
+def test_version_counts_pending_events(cluster):
     wallets = cluster.event_store("wallets")
 
     def decide(command):
-        use(wallets, command.key)
-        return b"0"
+        history = wallets.read(command.key)
+        assert history.version == history[-1].offset + 1 > 0
+        return b"-1"
 
-    process(cluster, decide)
-    assert "[version-omits-pending-events]" in caplog.text
+    assert process(cluster, decide) == [60, 60]
 
 
-def test_snapshots_are_right_with_one_record_per_poll(cluster, caplog):
+def test_version_of_a_kept_history_with_pending_events_is_rejected(cluster):
+    wallets, histories = cluster.event_store("wallets"), []
+    process(cluster, lambda command: histories.append(wallets.read(command.key)) or b"-1")
+    with pytest.raises(IllegalStateError, match="read the key again"):
+        _ = histories[1].version
+
+
+def test_append_follows_pending_events(cluster):
+    wallets = cluster.event_store("wallets")
+
+    def decide(command):
+        wallets.append(command.key, [b"1"], expected=wallets.last(command.key).offset + 1)
+        return b"-2"
+
+    assert process(cluster, decide, exactly_once=False) == [60, 60]
+    assert [event.value for event in wallets.read(b"a")][1:] == [b"1", b"-2"] * 40
+
+
+def test_snapshots_count_pending_events(cluster, caplog):
     wallets, snapshots = cluster.event_store("wallets"), dict.fromkeys(KEYS, (0, 0))
 
     def decide(command):
@@ -71,7 +87,7 @@ def test_snapshots_are_right_with_one_record_per_poll(cluster, caplog):
         snapshots[command.key] = cents + balance(history), history.version
         return command.value if cents + balance(history) >= 30 else None
 
-    assert process(cluster, decide, max_poll_records=1) == [10, 10]
+    assert process(cluster, decide) == [10, 10]
     assert not caplog.text
 
 

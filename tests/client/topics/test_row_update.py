@@ -226,8 +226,10 @@ def test_handler_cannot_update_its_pending_output(cluster):
     table = declare(cluster)
     inputs = cluster.declare_topic("in", key=str, value=int, partitions=2)
     inputs.write(1, key="a")
-    with pytest.raises(IllegalStateError, match="after the commit"):
-        cluster.process(cluster.consumer_group("g", [inputs]), handle, to=table, stop_at_end=True)
+    with pytest.raises(IllegalStateError, match="before that yield"):
+        cluster.process(
+            cluster.consumer_group("g", [inputs]), handle, table, exactly_once=False, stop_at_end=True
+        )
 
 
 def test_waiting_tasks_leave_threads_for_the_transaction():

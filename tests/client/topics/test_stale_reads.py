@@ -1,4 +1,4 @@
-"""Reads that lack the results of a stopped query, or the pending outputs of a `process` worker."""
+"""Reads of the results of a stopped query, and of the pending outputs of a `process` worker."""
 
 import asyncio
 from dataclasses import dataclass
@@ -8,19 +8,27 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio
+from streamlog.client.groups import row_claims
 from streamlog.client.topics import stale_reads
+from streamlog.errors import IllegalStateError
 from streamlog.sql.persistent.workers.query_group import QueryGroup
+from tests.laws.rivals import before_next_call
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 from tests.support.named_warnings import warnings_as_errors
+from tests.support.open_transactions import OtherTransaction
 
 QUERY = "CREATE TABLE t AS SELECT key, COUNT(*) AS n FROM clicks GROUP BY key"
 SELECT = "SELECT n FROM t WHERE key = ?"
-OMITS = "read-omits-pending-outputs"
 READS = {
     "get": lambda _, table, key: table.get(key, Count(0)).n,
     "items": lambda _, table, key: dict(table.items()).get(key, Count(0)).n,
     "read": lambda _, table, key: sum(record.value.n for record in table.read(key=key, last=1)),
     "sql": lambda cluster, _, key: sum(row.n for row in cluster.sql(SELECT, key)),
+    "history": lambda _, table, key: sum(record.key == key for record in table.read()),
+    "scan": lambda cluster, _, key: sum(
+        row.n for row in cluster.sql("SELECT * FROM t") if row.key == str(key)
+    ),
+    "count": lambda cluster, _, key: cluster.sql("SELECT COUNT(*) FROM TOPIC 't'")[0][0],
 }
 
 
@@ -70,59 +78,131 @@ def test_starting_query_is_silent_and_paused_one_is_not(kind, tmp_path, monkeypa
             table.get("a")
 
 
+def count(cluster, keys, handler, key=str, **options):
+    clicks, table = declare(cluster, key)
+    for one in keys:
+        clicks.write(1, key=one)
+    with warnings_as_errors():
+        cluster.process(
+            cluster.consumer_group("count", [clicks]), handler, table, stop_at_end=True, **options
+        )
+    return {key: row.n for key, row in table.items()}
+
+
+def swallowing(read):
+    try:
+        return read()
+    except BaseException:
+        return -1
+
+
+def wrapping(read):
+    try:
+        return read()
+    except BaseException as error:
+        raise ValueError from error
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+@pytest.mark.parametrize("route", READS)
+def test_handler_reads_its_earlier_outputs(cluster, route, exactly_once):
+    def handle(record):
+        calls.append(record)
+        return Count(READS[route](cluster, table, record.key) + 1)
+
+    calls, table = [], declare(cluster)[1]
+    assert count(cluster, "a" * 20, handle, exactly_once=exactly_once) == {"a": 20}
+    assert len(calls) <= 21
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("route", ["read", "sql"])
+def test_workers_read_their_outputs_despite_open_transactions(kind, route, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        table = declare(cluster)[1]
+        rows = count(
+            cluster, "ad" * 6, lambda one: Count(READS[route](cluster, table, one.key) + 1), workers=2
+        )
+        assert rows == {"a": 6, "d": 6}
+
+
+def test_read_waits_for_an_output_that_follows_an_open_transaction(cluster, monkeypatch):
+    table = declare(cluster)[1]
+    with OtherTransaction(cluster) as other:
+        other.send(table, Count(100), "a")
+        before_next_call(monkeypatch, row_claims, "pause", lambda: other.end(False))
+        assert count(cluster, "aaa", lambda _: Count(READS["read"](cluster, table, "a") + 1)) == {"a": 3}
+
+
+@pytest.mark.parametrize("guard", [swallowing, wrapping])
+def test_handler_cannot_suppress_its_rerun(cluster, guard):
+    table = declare(cluster)[1]
+    assert count(cluster, "aaa", lambda _: Count(guard(lambda: READS["read"](cluster, table, "a")) + 1)) == {
+        "a": 3
+    }
+
+
 @pytest.mark.parametrize("route", ["read", "sql"])
 @pytest.mark.parametrize("key", [str, int, UUID])
-def test_handler_is_warned_only_if_it_misses_an_output(cluster, route, key):
-    clicks, table = declare(cluster, key)
+def test_handler_runs_once_if_it_misses_no_output(cluster, route, key):
+    def handle(record):
+        calls.append(record.key)
+        assert list(table.read(last=0)) == list(table.read(since="1h")) == []
+        row = Count(READS[route](cluster, table, record.key) + 1)
+        return Record(key=record.key, value=row, timestamp=1_600_000_000_000)
+
+    calls, table = [], declare(cluster, key)[1]
     keys = [UUID(int=number) if key is UUID else key(number) for number in range(4)]
-
-    def count(keys, route, **options):
-        for one in keys:
-            clicks.write(1, key=one)
-        group = cluster.consumer_group("count", [clicks])
-        options |= {"to": table, "stop_at_end": True}
-        cluster.process(group, lambda record: Count(READS[route](cluster, table, record.key) + 1), **options)
-
-    with warnings_as_errors():
-        count(keys, route)
-        count(keys[:1] * 3, route, max_poll_records=1)
-        count(keys[:1] * 3, "get")
-    assert table.get(keys[0]) == Count(7)
-    with warnings_as_errors(OMITS):
-        count(keys[:1] * 20, route)
+    assert count(cluster, keys, handle, key) == dict.fromkeys(keys, 1)
+    assert sorted(calls) == keys
 
 
-@pytest.mark.parametrize("options, names", [({"last": 1}, [OMITS]), ({"last": 0}, []), ({"since": "1h"}, [])])
-def test_read_without_a_key(cluster, options, names):
-    def handle(_):
-        list(table.read(**options))
-        return Record(key="a", value=Count(1), timestamp=1_600_000_000_000)
+def test_update_follows_the_earlier_outputs(cluster):
+    def handle(record):
+        return Count(table.update("a", lambda row: Count(row.n + 10), default=Count(0)).n + 1)
 
-    clicks, table = declare(cluster)
-    for _ in range(20):
-        clicks.write(1, key="a")
-    with warnings_as_errors(*names):
-        cluster.process(cluster.consumer_group("count", [clicks]), handle, to=table, stop_at_end=True)
+    table = declare(cluster)[1]
+    assert count(cluster, "aaa", handle, exactly_once=False) == {"a": 33}
 
 
-@pytest.mark.parametrize("route", ["read", "sql"])
-def test_asyncio_handler_is_warned(route):
+@pytest.mark.parametrize("route", ["read", "sql", "scan"])
+def test_read_after_a_yield_of_the_same_call_is_rejected(cluster, route):
+    def handle(record):
+        yield Count(1)
+        yield Count(READS[route](cluster, table, "a") + 1)
+
+    table = declare(cluster)[1]
+    with pytest.raises(IllegalStateError, match=r"get\(\)"):
+        count(cluster, "a", handle, on_error="skip")
+    route = "get"
+    assert count(cluster, "", handle) == {"a": 2}
+
+
+@pytest.mark.parametrize("route", ["read", "sql", "gather", "task_left_behind"])
+def test_asyncio_handler_reads_its_earlier_outputs(route):
     async def main():
-        async def handle(_):
-            rows = (
-                await cluster.sql(SELECT, "a")
-                if route == "sql"
-                else [one async for one in table.read(key="a")]
-            )
-            return Count(len(rows))
+        async def read():
+            if route == "sql":
+                return sum(row.n for row in await cluster.sql(SELECT, "a"))
+            return len([one async for one in table.read(key="a")])
 
+        async def handle(_):
+            if route == "gather":
+                [total] = await asyncio.gather(read(), return_exceptions=True)
+                return Count(total + 1 if isinstance(total, int) else -1)
+            if route == "task_left_behind":
+                await asyncio.gather(*tasks)
+                tasks.append(asyncio.create_task(read()))
+                return Count(len(tasks))
+            return Count(await read() + 1)
+
+        tasks = []
         async with aio.open(":memory:") as cluster:
             clicks, table = await asyncio.gather(*declare(cluster))
             for _ in range(20):
                 await clicks.write(1, key="a")
-            await cluster.process(
-                cluster.consumer_group("count", [clicks]), handle, to=table, stop_at_end=True
-            )
+            await cluster.process(cluster.consumer_group("count", [clicks]), handle, table, stop_at_end=True)
+            await asyncio.gather(*tasks)
+            assert await table.get("a") == Count(20)
 
-    with warnings_as_errors(OMITS):
-        asyncio.run(main())
+    asyncio.run(main())

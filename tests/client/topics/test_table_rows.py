@@ -3,6 +3,7 @@
 import asyncio
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import date, datetime, timezone
 from decimal import Decimal
@@ -12,16 +13,19 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio, serde
-from streamlog.client.topics import table_replica
+from streamlog.client.topics import hidden_writes, table_replica
 from streamlog.client.topics.stored_rows import StoredRows
 from streamlog.errors import (
     DeserializationError,
     SerializationError,
+    StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
+from tests.laws.rivals import before_next_call
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 from tests.support.named_warnings import warnings_as_errors
+from tests.support.open_transactions import OtherTransaction
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=timezone.utc)
 
@@ -185,30 +189,37 @@ def test_registered_schemas(cluster, id_in):
     assert [record.value for record in table.read(key=old)] == [new]
 
 
-@pytest.mark.parametrize("is_transactional", [False, True])
-def test_open_transaction_hides_later_writes_on_kafka(is_transactional, tmp_path, monkeypatch):
-    def write():
-        if is_transactional:
-            with cluster.producer(transactional_id="q") as other, other.transaction():
-                other.send(table, 3, key="b", partition=0)
-        else:
-            table.write(3, key="b", partition=0)
-
-    pytest.importorskip("confluent_kafka")
+@pytest.mark.parametrize("writer", ["write", "send", "transaction", "many"])
+def test_lookup_on_kafka_waits_for_a_write_of_its_process(writer, kafka, monkeypatch):
     monkeypatch.setattr("streamlog.backends.kafka.own_commits.VISIBILITY_WAIT_MS_MAX", 0)
-    monkeypatch.setattr("streamlog.client.topics.hidden_writes.WRITES_MAX", 1)
-    with cluster_of_kind("kafka", tmp_path) as cluster, cluster.producer(transactional_id="p") as producer:
-        table = declare(cluster)
-        table.write(1, key="a", partition=0)
-        with ThreadPoolExecutor() as pool, producer.transaction():
-            producer.send(table, 2, key="a", partition=0)
-            producer.flush()
-            pool.submit(write).result()
-            with warnings_as_errors():
-                assert table.get("a") == 1
-            with warnings_as_errors("write-hidden-by-transaction"):
-                assert table.get("b") is None
-        assert dict(table.items()) == {"a": 2, "b": 3}
+    monkeypatch.setattr("streamlog.backends.kafka.own_commits.ROWS_MAX", 1 if writer == "many" else 10)
+    table = declare(kafka)
+    table.write(1, key="a")
+    table.write(2, key="b", partition=(partition := table.write(1, key="a").partition))
+    with OtherTransaction(kafka) as other:
+        other.send(table, 2, "a")
+        if writer == "write":
+            table.write(3, key="b", partition=partition)
+        else:
+            name = "q" if writer == "transaction" else None
+            with (
+                kafka.producer(transactional_id=name) as producer,
+                producer.transaction() if name else nullcontext(),
+            ):
+                for key in "bcd" if writer == "many" else "b":
+                    producer.send(table, 3, key=key, partition=partition)
+        with monkeypatch.context() as patches:
+            patches.setattr(hidden_writes, "DEFAULT_TIMEOUT_MS", 0)
+            assert writer == "many" or table.get("a") == 1
+            for lookup in (
+                lambda: table.get("b"),
+                table.items,
+                lambda: kafka.sql("SELECT * FROM t WHERE key = 'b'"),
+            ):
+                with pytest.raises(StreamlogTimeoutError, match="still open"):
+                    lookup()
+        before_next_call(monkeypatch, hidden_writes, "pause", lambda: other.end(False))
+        assert table.get("b") == 3
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -254,24 +265,18 @@ def kafka(tmp_path):
         yield cluster
 
 
-def test_process_handler_is_warned_of_its_hidden_outputs_on_kafka(kafka, monkeypatch):
+def test_process_handler_waits_for_its_hidden_outputs_on_kafka(kafka, monkeypatch):
     monkeypatch.setattr("streamlog.backends.kafka.own_commits.VISIBILITY_WAIT_MS_MAX", 0)
-    cluster = kafka
-    table = declare(cluster)
-    amounts = cluster.declare_topic("in", key=str, value=int, partitions=2)
-    amounts.write(1, key="a")
-    partition = amounts.write(1, key="a").partition
-    with cluster.producer(transactional_id="p") as producer, producer.transaction():
-        producer.send(table, 0, key="b", partition=partition)
-        producer.flush()
-        with warnings_as_errors("write-hidden-by-transaction"), ThreadPoolExecutor() as pool:
-            options = {"to": table, "stop_at_end": True}
-            pool.submit(
-                cluster.process,
-                cluster.consumer_group("sum", [amounts], max_poll_records=1),
-                lambda _: table.get("a", 0) + 1,
-                **options,
-            ).result()
+    table = declare(kafka)
+    amounts = kafka.declare_topic("in", key=str, value=int, partitions=2)
+    for _ in range(2):
+        amounts.write(1, key="a")
+    with OtherTransaction(kafka) as other:
+        other.send(table, 0, "d")
+        before_next_call(monkeypatch, hidden_writes, "pause", lambda: other.end(False))
+        group = kafka.consumer_group("sum", [amounts], max_poll_records=1)
+        kafka.process(group, lambda _: ("e", table.get("e", 0) + 1), to=table, stop_at_end=True)
+        assert other._transaction is None and table.get("e") == 2
 
 
 @pytest.mark.parametrize("yields", [False, True])
