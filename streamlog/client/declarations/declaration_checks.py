@@ -30,6 +30,7 @@ from streamlog.errors import DeserializationError, StreamlogError, TopicAlreadyE
 from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.files.column_types import HEADER
 from streamlog.runtime import INFO, Logger
+from streamlog.values.accepted_types import alternatives
 from streamlog.values.described_values import UNDECODABLE, decoder_of
 from streamlog.values.keys import spelling_of
 from streamlog.values.shapes import ANY
@@ -124,7 +125,11 @@ class _Check:
         has_queues = is_remote(self._cluster) or SHARE_STATE_TOPIC in backend_of(self._cluster).topics
         if has_queues and not self._formats.is_table:
             listings = import_module("streamlog.client.queues.listings")  # queues build on this package
-            yield from listings.returning_jobs(self._cluster, self._topic)
+            try:
+                yield from listings.returning_jobs(self._cluster, self._topic)
+            except StreamlogError as error:  # Kafka may have no queues, or this user may not list them
+                message = "the scheduled and failed jobs of topic %r were not checked: %s"
+                Logger("streamlog.topics").log(INFO, message, self._topic, error)
 
     def _is_replaced(self, record: Record) -> bool:
         if not self._formats.is_table:
@@ -226,7 +231,9 @@ class _Side:
             again, has_read = observed_call(read_again)
             # The decoder calls a built-in factory such as `date.today` from C, where it cannot be observed.
             has_read |= any(
-                field.default_is_external or field.type.kind == "date" for field in fields.values()
+                field.default_is_external
+                or any(own.kind == "date" for own in alternatives(field.type, self._types))
+                for field in fields.values()
             )
             names = sorted(fields.keys() - never_stored.keys())
             if names and (has_read or self._codec.serialize(again) != written):

@@ -4,6 +4,7 @@ import asyncio
 import enum
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime
 from decimal import Decimal
@@ -16,7 +17,9 @@ import streamlog
 from streamlog import Record, aio, pitfalls, serde
 from streamlog.client.declarations import descriptions
 from streamlog.client.declarations.descriptions import describe, description_of
-from streamlog.errors import ConfigError, SerializationError, TopicAlreadyExistsError
+from streamlog.client.queues import listings
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.errors import AuthorizationError, ConfigError, SerializationError, TopicAlreadyExistsError
 from streamlog.values.descriptions import TEXT, Description, Encoding
 from tests.support.backend_kinds import KINDS, cluster_of_kind, committed
 
@@ -160,6 +163,28 @@ def test_new_field_without_a_default_raises_until_the_advice_is_followed(cluster
     assert pairs(cluster.declare_topic("t", value=with_default).read()) == [(None, with_default(1))]
     cluster.declare_topic("t", value=Order, replace=True)
     cluster.declare_topic("t", value=Order)
+
+
+def test_optional_date_from_the_clock_is_a_varying_default(cluster):
+    cluster.declare_topic("t", value=Refund).write(Refund(1))
+    dated = make_dataclass("Refund", [("id", int), ("day", date | None, field(default_factory=date.today))])
+    with pytest.raises(TopicAlreadyExistsError, match="lacks 'day'"):
+        cluster.declare_topic("t", value=dated)
+
+
+@pytest.mark.parametrize("unreadable", ["jobs", "records"])
+def test_narrower_class_needs_to_read_the_records_but_not_the_queues(cluster, monkeypatch, unreadable):
+    def deny(*arguments):
+        raise AuthorizationError("denied")
+
+    topic = cluster.declare_topic("t", value=Refund)
+    cluster.share_group("work", [topic]).run(bool, stop_at_end=True)
+    monkeypatch.setattr(
+        *{"jobs": (listings, "queue_names"), "records": (LogFollower, "read")}[unreadable], deny
+    )
+    error = pytest.raises(TopicAlreadyExistsError, match=r"could not be checked: denied.*replace=True")
+    with error if unreadable == "records" else nullcontext():
+        cluster.declare_topic("t", value=Order)
 
 
 @pytest.mark.parametrize(
