@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -12,22 +11,19 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
+from streamlog.errors import ConnectorError
 from streamlog.files.column_types import SCHEMA_TYPES, TEXT_KINDS, converter, types_of
-from streamlog.files.empty_addresses import EmptyAddresses
 from streamlog.files.json_paths import fields_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
 from streamlog.values.accepted_types import alternatives
 from streamlog.values.described_values import UNDECODABLE, from_text, readable
 from streamlog.values.descriptions import Encoding
-from streamlog.values.fitting import Fitted, RowFitter
+from streamlog.values.fitting import EXPORT_COLUMNS, Fitted, RowFitter, letters_of
 from streamlog.values.keys import value_of
 from streamlog.values.shapes import Misfit, TypeShape, to_json
 
 _decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
-_EXPORT_COLUMNS: Final = ("key", "_partition", "_offset", "_timestamp")
-"""The columns that sinks add to the fields of a class."""
 
 
 class DeclaredInput:
@@ -45,16 +41,14 @@ class DeclaredInput:
     ) -> None:
         """Prepare the conversion. `encoding` is the merged `declarations`; see `RowFitter` for the rest.
 
-        `is_reader` means that the rows are already stored, so that they get no warnings.
+        `is_reader` means that the rows are already stored, so that they need only be readable.
         """
         self._topic = topic
         self._encoding = encoding
         self._is_key = is_key
         self._has_cells = has_cells
         self._declarations = [declaration for declaration in declarations if declaration]
-        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells)
-        types = [declaration.accepted for declaration in self._declarations]
-        self._check_addresses = None if is_key or is_reader else EmptyAddresses(topic, types).check
+        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells, is_stored=is_reader)
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self.kind_of = lru_cache(4096)(self._declared_kind)
 
@@ -68,26 +62,25 @@ class DeclaredInput:
             part = "key" if self._is_key else "value"
             raise Misfit(f"topic {self._topic!r} cannot hold this {part}: {data[:60]!r}: {error}") from None
         try:
-            fitted = self._fitter.fit(value, self._check_addresses)
+            fitted = self._fitter.fit(value)
         except Misfit:
             if not isinstance(value, dict) or "" not in value.values():
                 raise
             # SQLite's `.import` and many converters save an empty cell as an empty string.
             nulls = [name for name, cell in value.items() if cell == "" and self._takes_no_text(name)]
-            fitted = self._fitter.fit(value | dict.fromkeys(nulls), self._check_addresses)
+            fitted = self._fitter.fit(value | dict.fromkeys(nulls))
         is_document = self._encoding.format == "json" and not (self._is_key or self._has_cells)
         if is_document and fitted.data != data and fitted.data == to_json(value):
             return Fitted(data, fitted.doubt)  # a document that fits keeps its spacing and escapes
         return fitted
 
-    def check_names(self, data: bytes | None, keys: Iterable[str] = (), *, is_header: bool = False) -> None:
-        """Warn if a sample row leaves a field at its default, and has an unused column that may be meant for it.
+    def check_header(self, path: str, data: bytes | None, keys: Iterable[str]) -> None:
+        """Raise `ConnectorError` if a file lacks a field, and has an unused column that may be meant for it.
 
         Args:
-            data: The row, as JSON.
+            path: The file.
+            data: One of its rows, as JSON.
             keys: The columns that form the record's key.
-            is_header: Whether these are the columns of a whole file, so that any unused one may have been renamed.
-                Otherwise its name must be the field's, apart from spaces and punctuation.
         """
         try:
             columns = fields_of(data or b"")
@@ -98,33 +91,18 @@ class DeclaredInput:
         record, *others = alternatives(types[0], types)
         if record.has_validator or any(other.kind != "null" for other in others):
             return  # a validator may rename columns, and the classes of a union read different ones
-        names = {
-            field.name: {name.upper() for name in (field.name, *field.aliases)} for field in record.fields
-        }
-        used = set(map(str.upper, (*keys, *record.computed, *_EXPORT_COLUMNS))).union(*names.values())
-        unused = [name for name in columns if name.upper() not in used]
-        present = set(map(str.upper, columns))
-        omitted = [
-            field.name
-            for field in record.fields
-            if not field.is_required and present.isdisjoint(names[field.name])
-        ]
-        pairs = [
-            (field, column) for field in omitted for column in unused if _letters(field) == _letters(column)
-        ]
-        # `fit` warns of an omitted field whose default varies, and this warning would take the place of that one.
-        varies = any(field.default_varies for field in record.fields if field.name in omitted)
-        if pairs or (is_header and omitted and unused and not varies):
-            missed, ignored = zip(*pairs, strict=True) if pairs else (omitted, unused)
-            message = (
-                f"the input has no column for the field {' or '.join(map(repr, missed)):.200}, which keeps its "
-                f"default, and no field reads its column {' or '.join(map(repr, ignored)):.200}"
+        names = {field.name: set(map(letters_of, (field.name, *field.aliases))) for field in record.fields}
+        used = set(map(letters_of, (*keys, *record.computed, *EXPORT_COLUMNS))).union(*names.values())
+        unused = [name for name in columns if letters_of(name) not in used]
+        present = set(map(letters_of, columns))
+        omitted = [field.name for field in record.fields if not field.is_required and present.isdisjoint(names[field.name])]
+        if omitted and unused:
+            raise ConnectorError(
+                f"{path} has no column for the field {' or '.join(map(repr, omitted)):.200} of topic {self._topic!r}, "
+                f"and no field reads its column {' or '.join(map(repr, unused)):.200}. Name the columns of a CSV file "
+                "with --columns (columns=), or leave the unused ones out with --exclude (exclude=)",
+                is_mistake=True,
             )
-            remedy = (
-                "Give the column the field's name, for CSV with --columns (columns=), and import into a new topic. "
-                "If the column is not needed, leave it out with --exclude (exclude=)"
-            )
-            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", message, count=0, remedy=remedy)
 
     def unchecked(self, data: bytes, headers: Headers = ()) -> bytes:
         """Return input in the declared format, whether or not the class can read it. Raises `BadLine`."""
@@ -163,14 +141,18 @@ class DeclaredInput:
         return row
 
     def _takes_no_text(self, column: str) -> bool:
-        accepted = self._fitter.kinds_at([column])
+        accepted = self._fitter.kinds_at([self._field_name(column)])
         return bool(accepted) and accepted.isdisjoint(("string", "bytes", "any"))
 
+    def _field_name(self, column: str) -> str:
+        """Return the name of the field that a column fills, whose case or punctuation may differ."""
+        similar = (name for name in self._kinds if letters_of(name) == letters_of(column))
+        return column if column in self._kinds else next(similar, column)
+
     def _declared_kind(self, column: str) -> str:
-        """Return the kind of the field that a column fills, whose name may be in another letter case."""
-        similar = (kind for name, kind in self._kinds.items() if name.upper() == column.upper())
-        kind = self._kinds.get(column) or next(similar, "any")
-        accepted = self._fitter.kinds_at([column])
+        name = self._field_name(column)
+        kind = self._kinds.get(name, "any")
+        accepted = self._fitter.kinds_at([name])
         return accepted.pop() if kind == "any" and len(accepted) == 1 else kind
 
 
@@ -179,10 +161,6 @@ def typed_cells(row: dict[str, Any], specs: Mapping[str, str], shape: TypeShape)
     kinds = {field.name: field.shape.kind for field in shape.fields}
     typed = {name: _typed_cell(cell, specs.get(name), kinds.get(name)) for name, cell in row.items()}
     return _without_empty_cells(typed, shape)
-
-
-def _letters(name: str) -> str:
-    return re.sub(r"[\W_]", "", name).upper()
 
 
 def _typed_cell(cell: Any, spec: str | None, kind: str | None) -> Any:

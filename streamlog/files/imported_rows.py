@@ -16,6 +16,7 @@ import msgspec
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, types_of
 from streamlog.record import Headers
 from streamlog.values.descriptions import Encoding
+from streamlog.values.fitting import letters_of
 
 IMPORT_HEADERS: Final = frozenset({HEADER, NATIVE_HEADER, "file", "__op"})
 """Each imported row has one of these. Rows that hold only strings have no types."""
@@ -32,7 +33,7 @@ class ImportedRows:
         self._decode = decode
         self._has_import = has_import
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
-        self._upper_names = {name.upper() for name in self._kinds}
+        self._letters = set(map(letters_of, self._kinds))
 
     def decode(self, data: bytes, headers: Headers) -> Any:
         """Decode the value of a record."""
@@ -60,7 +61,7 @@ class ImportedRows:
             raise
 
     def _is_misread(self, headers: Headers) -> bool:
-        """Return whether a class could take "1.234" for a fraction, or miss a column in another letter case.
+        """Return whether a class could take "1.234" for a fraction, or miss a column in another spelling.
 
         The results of a stream keep the headers of its input, so this is asked only in the topic of an import.
         """
@@ -68,7 +69,7 @@ class ImportedRows:
         is_at_risk = types is not None and any(
             spec.endswith(":,") and self._kinds[name] in ("long", "double", "decimal")
             if name in self._kinds
-            else name.upper() in self._upper_names
+            else letters_of(name) in self._letters
             for name, spec in types.specs.items()
         )
         return is_at_risk and self._has_import()

@@ -215,7 +215,10 @@ class _Pydantic:
         if name in ("model-fields", "typed-dict", "dataclass-args"):
             return self._record(schema, config)
         [inner] = each(schema["steps"][0] if name == "chain" else schema.get(_WRAPPED.get(name, "schema")))
-        if name.startswith("function-") and not _is_built_in(function := schema["function"]["function"]):
+        function = schema["function"]["function"] if name.startswith("function-") else None
+        if getattr(getattr(function, "__self__", None), "__name__", "") in ("EmailStr", "NameEmail"):
+            inner = Accepted("string", limits={**inner.limits, "pattern": "@"}, coerces=True)
+        elif function is not None and not _is_built_in(function):
             inner = replace(inner, checks=(*inner.checks, getattr(function, "__name__", "")))
         return replace(inner, has_validator=True) if _runs_code_first(schema) else inner
 

@@ -1,15 +1,17 @@
 """Fit a row to the stored declarations of a topic, for writers that lack its classes, such as SQL and imports.
 
-A row is converted without loss, or rejected, or reported as doubtful. It is doubtful if it does not fit, but its
-class may read it anyway: the class coerces or has a validator.
+A row is converted without loss, or rejected. If it does not fit but its class may read it anyway, because that coerces
+or has a validator, it is *doubtful*: it is written as it is, unless another declaration reads it for certain.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import re
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
 from decimal import Decimal
+from functools import lru_cache
 from math import isfinite
 from operator import is_
 from typing import Any, Final, NamedTuple
@@ -54,6 +56,8 @@ _TARGETS: Final = {
     "array": {"array", "tuple"},
 }
 """The kinds that some values of a column can be converted to. A string may become anything."""
+EXPORT_COLUMNS: Final = ("key", "_partition", "_offset", "_timestamp")
+"""The columns that sinks add to the fields of a class."""
 _RECORDED_KINDS: Final = {*CONVERSIONS, *_CONTAINERS, "enum", "null"}
 
 
@@ -64,12 +68,18 @@ def way_to_write(is_key: bool) -> str:
     return "To write it anyway, declare the topic with a class that accepts it, as with `field: Any = None`"
 
 
+@lru_cache(4096)
+def letters_of(name: str) -> str:
+    """Return the form in which a column matches a field, despite its letter case and punctuation."""
+    return name if name in EXPORT_COLUMNS[1:] else re.sub(r"[\W_]", "", name).upper() or name
+
+
 class Fitted(NamedTuple):
     """A key or value in the declared format."""
 
     data: bytes
     doubt: str | None = None
-    """The reason why the class may be unable to read it, or may read another value each time."""
+    """The reason why the class may be unable to read it."""
 
 
 class _Column(NamedTuple):
@@ -107,6 +117,7 @@ class RowFitter:
         is_key: bool = False,
         has_cells: bool = False,
         is_sql: bool = False,
+        is_stored: bool = False,
     ) -> None:
         """Prepare the conversion.
 
@@ -116,8 +127,10 @@ class RowFitter:
             is_key: Whether they are keys, which must be spelled exactly as the class spells them.
             has_cells: Whether the fields are the cells of a CSV file, in which an empty one means no value.
             is_sql: Whether naive times are in UTC, and decimals are written as strings.
+            is_stored: Whether the rows are being read, so that they need only be readable.
         """
         self._has_cells = has_cells
+        self._is_stored = is_stored
         self._subject = f"topic {topic!r} cannot hold this {'key' if is_key else 'value'}"
         known = [encoding for encoding in encodings if encoding]
         self._declarations = [
@@ -127,20 +140,14 @@ class RowFitter:
         self.is_typed = any(declaration.types[0].kind != "any" for declaration in self._declarations)
         """Whether any declaration has a type. Otherwise, there is nothing to fit a row to."""
 
-    def fit(self, row: Any, inspect: Callable[[Any], None] | None = None) -> Fitted:
-        """Encode decoded JSON or Python values for the newest declaration that can read them. Raises `Misfit`.
-
-        `inspect` is called with the converted row.
-        """
+    def fit(self, row: Any) -> Fitted:
+        """Encode decoded JSON or Python values for the newest declaration that can read them. Raises `Misfit`."""
         declaration, value, doubts = self._best(_Cells(row) if self._has_cells and type(row) is dict else row)
-        if inspect is not None:
-            inspect(value)
         try:
+            if not self._is_stored:
+                declaration.check_defaults(value)
             data = declaration.encode(value)
-            return Fitted(
-                in_order(data, self._field_order) if self._field_order else data,
-                str(doubts[0]) if doubts else declaration.varying_doubt(value),
-            )
+            return Fitted(in_order(data, self._field_order) if self._field_order else data, str(doubts[0]) if doubts else None)
         except (ValueError, OverflowError) as error:
             raise Misfit(f"{self._subject}: {row!r:.60}: {error}") from None
 
@@ -188,12 +195,15 @@ class _Declaration:
         self._has_omitted_varying = False
         """Whether any row has lacked a field whose default varies. Until then, no row is searched for one."""
 
-    def varying_doubt(self, value: Any) -> str | None:
-        """Describe the fields that a fitted value leaves to a default factory such as `uuid4`, if any."""
-        if self._has_omitted_varying and (fields := varying_fields(value, self.types)):
-            names = ", ".join(map(repr, sorted(fields)))
-            return f"a row lacks {names}, whose default factory may give another value at each read, and none in SQL"
-        return None
+    def check_defaults(self, value: Any) -> None:
+        """Raise `Misfit` if a fitted value leaves a field that its class writes to a factory such as `uuid4`."""
+        shape = self._encoding.shape
+        for path, field in varying_fields(value, self.types).items() if self._has_omitted_varying else ():
+            if not field.default_is_external and (not shape.fields or shape.field_named(path.partition(".")[0])):
+                raise Misfit(
+                    f"it lacks {path!r}, whose default factory may give another value at each read, and none in "
+                    "SQL; supply a value for it"
+                )
 
     def encode(self, value: Any) -> bytes:
         """Return the bytes of a value that has been fitted."""
@@ -232,7 +242,7 @@ class _Declaration:
             doubts.append(unexpected(f"a value such as {fitted!r:.60}", value))
             return given
         if accepted.checks and not accepted.has_validator and type(value) not in (_Column, _Columns):
-            doubts += _text_doubts(fitted, accepted)
+            _check_text(fitted, accepted)
         return fitted
 
     def _has_own_format(self, value: Any, accepted: Accepted) -> bool:
@@ -453,26 +463,37 @@ class _Declaration:
         return "" if kinds & {"string", "bytes"} else None
 
 
-def _text_doubts(value: Any, accepted: Accepted) -> list[Misfit]:
-    """Return the reason why a field for a path, an IP address or a time zone cannot read a value, if any."""
+def _check_text(value: Any, accepted: Accepted) -> None:
+    """Raise `Misfit` if a field for a path, an IP address or a time zone cannot read a value."""
     try:
         for cls in filter(None, map(text_class_named, accepted.checks)):
             parse_text(cls, value)
     except ValueError as error:
-        return [Misfit(str(error))]
-    return []
+        raise Misfit(str(error)) from None
 
 
 def _name_in(row: dict[str, Any], field: AcceptedField, record: Accepted) -> str | None:
-    """Return the name under which a row has a field. It may differ in case, unless another field has that name."""
+    """Return the name under which a row has a field.
+
+    It may differ in case, unless another field has that name. It may also differ in punctuation, unless that is
+    ambiguous, or a validator may look for the row's own spelling.
+    """
     names = (*field.aliases, field.name)
     if (exact := next((name for name in names if name in row), None)) is not None:
         return exact
-    wanted = {name.upper() for name in names}
-    similar = (name for name in row if name.upper() in wanted)
-    return next(
-        (name for name in similar if all(name not in field.read_names for field in record.fields)), None
-    )
+    wanted = set(map(letters_of, names))
+    similar = [
+        name
+        for name in row
+        if (letters_of(name) in wanted or name.upper() == field.name.upper())
+        and all(name not in other.read_names for other in record.fields)
+    ]
+    if not similar:
+        return None
+    if by_case := [name for name in similar if name.upper() in map(str.upper, names)]:
+        return by_case[0]
+    has_rival = any(other is not field and letters_of(other.name) in wanted for other in record.fields)
+    return None if len(similar) > 1 or has_rival or record.has_validator else similar[0]
 
 
 def _parsed(value: Any) -> Any:

@@ -22,6 +22,7 @@ from streamlog import Streams, col, connectors, sum_
 from streamlog.connectors.databases import missed_deletes
 from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
+from streamlog.errors import ConnectorError
 from tests.connectors.http_server import serving
 from tests.laws.cells import cells
 from tests.laws.copies import (
@@ -303,11 +304,12 @@ def with_defaults(*names):
 
 
 @cells(source=SOURCES)
-def test_column_that_nearly_names_a_field_is_reported(cluster, warned, source):
-    cluster.declare_topic("first", value=with_defaults("n_"), partitions=2, retention_ms=-1)
+def test_column_that_nearly_names_a_field_fills_it(cluster, warned, source):
+    topic = cluster.declare_topic("first", value=with_defaults("n_"), partitions=2, retention_ms=-1)
     save(FIRST_ROWS)
     Pipeline(cluster, source).run()
-    assert "no column for the field 'n_'" in named(warned)["row-may-not-fit"]
+    assert named(warned).keys() <= {"query-key-not-unique"}
+    assert sorted(record.value.n_ for record in topic.read()) == [10, 20]
 
 
 @cells(
@@ -319,22 +321,28 @@ def test_column_that_nearly_names_a_field_is_reported(cluster, warned, source):
         "renamed_column": (["amount"], {}),
     },
 )
-def test_unused_column_is_reported_only_if_a_field_lacks_one(cluster, warned, format, replace, program):
+def test_unused_column_raises_only_if_a_field_lacks_one(cluster, format, replace, program):
     fields, options = program
     pipeline = Pipeline(
         cluster,
         (connectors.files, {"paths": f"in.{format}", "format": format, "replace": replace, **options}),
     )
-    cluster.declare_topic("first", value=with_defaults(*fields), partitions=2, retention_ms=-1)
+    topic = cluster.declare_topic("first", value=with_defaults(*fields), partitions=2, retention_ms=-1)
     save(FIRST_ROWS)
-    pipeline.run()
     if fields == ["amount"] and format != "json":  # JSON objects often have some fields and lack others
-        assert "columns=" in named(warned)["row-may-not-fit"]
-        topic = cluster.declare_topic("second", value=with_defaults(*fields), partitions=2, retention_ms=-1)
-        pipeline.topic = "second"
-        pipeline.options |= {"paths": "in.csv", "format": "csv", "columns": ["id", "amount", "at"]}
+        with pytest.raises(ConnectorError, match=r"no column for the field 'amount'.*columns=.*exclude="):
+            pipeline.run()
+        assert not list(topic.read())
+        pipeline.options |= (
+            {"columns": ["id", "amount", "at"]} if format == "csv" else {"exclude": ["n", "at"]}
+        )
         pipeline.run()
-        assert sorted(record.value.amount for record in topic.read()) == [10, 20]
+        assert sorted(record.value.amount for record in topic.read()) == (
+            [10, 20] if format == "csv" else [0, 0]
+        )
+    else:
+        pipeline.run()
+        assert len(list(topic.read())) == 2
 
 
 @cells(text={"phone": "+49 30 123", "handle": "@bob"}, remedy={"export": False, "confirm": True})

@@ -24,7 +24,7 @@ from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.flow_registry import latest_values, write_values
-from streamlog.errors import DeserializationError, TopicAlreadyExistsError
+from streamlog.errors import DeserializationError, StreamlogError, TopicAlreadyExistsError
 from streamlog.values.descriptions import TEXT, Description
 from tests.laws import stored_classes
 from tests.laws.cells import cells
@@ -641,14 +641,13 @@ OMITTING_WRITERS = {
 
 @pytest.mark.parametrize("kind", ["dataclass", "pydantic"])
 @pytest.mark.parametrize("writer", OMITTING_WRITERS)
-def test_omitted_varying_default_is_reported(cluster, warned, tmp_path, kind, writer):
+def test_omitted_varying_default_is_rejected(cluster, warned, tmp_path, kind, writer):
     write, complete, incomplete = OMITTING_WRITERS[writer]
     cls = KINDS[kind]({"n": int}, id=(UUID, uuid4), tags=(list[str], lambda: ["new"]))
     topic = cluster.declare_topic("t", value=cls, partitions=2)
     write(cluster, tmp_path / "complete", complete)
     assert [record.value for record in topic.read()] == [cls(n=1, id=GIVEN_ID)]
-    assert not warned.take()
-    write(cluster, tmp_path / "incomplete", incomplete)
-    [message] = warned.take()
-    assert "lacks 'id', whose" in message and "[row-may-not-fit]" in message
-    assert sorted(record.value.n for record in topic.read()) == [1, 2]
+    with pytest.raises(StreamlogError, match=r"lacks 'id', whose|no column for the field 'id'"):
+        write(cluster, tmp_path / "incomplete", incomplete)
+    assert all("has failed" in message for message in warned.take())
+    assert [record.value.n for record in topic.read()] == [1]

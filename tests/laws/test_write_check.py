@@ -14,8 +14,7 @@ import pydantic
 import pytest
 
 from streamlog import StreamlogError, Streams, serde
-from streamlog.errors import DeserializationError, RecordTooLargeError
-from streamlog.files import empty_addresses
+from streamlog.errors import RecordTooLargeError
 from tests.laws import classes
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, dataclass, dataclass_of
@@ -77,12 +76,12 @@ def test_text_class_is_a_key(scene, writer, key):
 
 
 @cells(writer=WRITERS, annotation={"address": IPv4Address, "zone": ZoneInfo}, where=exists)
-def test_invalid_text_is_rejected_or_reported(scene, warned, writer, annotation):
+def test_invalid_text_is_rejected(scene, warned, writer, annotation):
     model = dataclass(annotation)
     scene.declare_target(model.declared)
     message = rejection(writer, scene, model, "nowhere")
-    warnings = "\n".join(warned.take())
-    assert_names(warnings if writer in WITHOUT_CLASS.values() else message, "copies", "detail", "nowhere")
+    warned.take()
+    assert_names(message, "copies", "detail", "nowhere")
 
 
 # -- Values that are read back changed ---------------------------------------------------------------------
@@ -346,18 +345,13 @@ def test_oversized_value_is_not_decoded(scene, writer):
 ADDRESSES = [("k", row("")), ("k", row("a@example.org", 1))]
 
 
-@cells(writer=IMPORTS, has_class={"same_process": True, "other_process": False}, sample=10)
-def test_import_reports_an_empty_address(scene, warned, monkeypatch, writer, has_class):
+@cells(writer=IMPORTS, sample=10)
+def test_import_rejects_an_empty_address(scene, warned, writer):
     scene.declare_target(classes.pydantic_model(pydantic.EmailStr).declared)
-    if not has_class:
-        monkeypatch.delitem(empty_addresses._declared, "copies")
-    writer(scene, ADDRESSES)
-    [message] = warned.take()
-    assert_names(message, "copies", "detail", r'EmailStr \| Literal\[""\]', "row-may-not-fit")
-    with pytest.raises(DeserializationError):
-        stored(scene)
-    scene.declare_target(classes.pydantic_model(pydantic.EmailStr | Literal[""]).declared)
-    assert details(scene) == ["", "a@example.org"]
+    with pytest.raises(StreamlogError, match="detail"):
+        writer(scene, ADDRESSES)
+    assert all("has failed" in message for message in warned.take())
+    assert stored(scene) == []
 
 
 @cells(

@@ -89,13 +89,8 @@ def _type_of(path: str, text: str) -> str:
 
 def _declared_encoder(typed: TypedInput) -> Encode:
     """Return the conversion to a declaration."""
-    is_first = typed.has_cells
 
     def convert(data: bytes, row_headers: Headers) -> bytes:
-        nonlocal is_first
-        if is_first:
-            typed.rows.check_names(data)
-            is_first = False
         try:
             return typed.converted(data, row_headers)
         except ValueError as error:

@@ -27,7 +27,6 @@ from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.empty_addresses import note_declaration
 from streamlog.values.descriptions import EVENTS, TABLE, Description
 
 if TYPE_CHECKING:
@@ -82,8 +81,6 @@ def declare_topic(
         check_records(cluster, name, formats, declaration)
     declaration.store()
     edits.apply(is_table=table)
-    if declaration.own.value is not None and isinstance(formats.value, TypedSerde):
-        note_declaration(name, declaration.own.value.accepted, formats.value.of_type)
     for codec, is_key in (formats.key, True), (formats.value, False):
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic

@@ -76,6 +76,7 @@ from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import described_files
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConnectorError, StreamlogError
+from streamlog.errors.schemas import is_mistake
 from streamlog.files import line_ending_warning
 from streamlog.files.binary_files import NUL_WARNING
 from streamlog.files.column_states import ColumnStates
@@ -500,6 +501,8 @@ class FileSource(Source):
         return position
 
     def _skip(self, file: ListedFile, error: Exception) -> None:
+        if is_mistake(error):
+            raise error
         reason = reason_of(error).removeprefix(f"{file.path} ")
         if reason.startswith(("is ", "has ")):
             reason = f"it {reason}"
@@ -637,10 +640,9 @@ class FileSource(Source):
             self._seen_types.update(types.specs.items())
         if not records or destination is None or destination.is_transformed:
             return
-        if declared := destination.declared_rows(destination.topic):
-            declared.check_names(
-                records[0].value, options.key, is_header=options.format in ("csv", "parquet")
-            )
+        declared = destination.declared_rows(destination.topic)
+        if declared and options.format in ("csv", "parquet") and not options.csv.columns:
+            declared.check_header(path, records[0].value, options.key)
         if (
             self._renamed_columns is not None
             and path in self._new_paths

@@ -8,7 +8,6 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.errors import SerializationError
 from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.files.column_types import HEADER, NATIVE_HEADER
@@ -27,7 +26,7 @@ class DeclaredRows:
         holds_rows: Whether the declared values can have fields, unlike text or bytes.
         has_fields: Whether the declaration names the fields, as a class does.
         kind_of: Returns the kind of the field that a column fills, or `"any"`.
-        check_names: Warns if the columns of a sample row seem to miss a field.
+        check_header: Raises an error if the columns of a file seem to miss a field.
     """
 
     def __init__(
@@ -49,7 +48,7 @@ class DeclaredRows:
         self._cells = DeclaredInput(topic, value, values, has_cells=True)
         self.kind_of = self._cells.kind_of if value.shape.fields else lambda column: "any"
         self._documents = DeclaredInput(topic, value, values)
-        self.check_names = self._documents.check_names
+        self.check_header = self._documents.check_header
         self._fields = value.shape.fields
         self._decode = decoder_of(value)
         self._keeps_types = not self._fields and value.format != "msgpack"
@@ -82,9 +81,7 @@ class DeclaredRows:
             with suppress(ValueError, msgspec.DecodeError):  # unless the key is an object with one column
                 [cell] = fields_of(key).values()
                 column = str(scalar(cell)).encode()
-        fitted, doubt = self._fit(self._keys, column, ())
-        if doubt:
-            self._warn(doubt)
+        fitted = self._fit(self._keys, column, ()).data
         if self._kept_keys is None:
             return fitted
         given = self._keys.unchecked(column if self._has_plain_keys else key) if self.holds_rows else key
@@ -94,7 +91,6 @@ class DeclaredRows:
         fitted, doubt = self._fit(values, value, headers)
         if doubt:
             self._check_columns(fitted)
-            self._warn(doubt)
         return fitted
 
     def _fit(self, part: DeclaredInput, data: bytes, headers: Headers) -> Fitted:
@@ -103,11 +99,8 @@ class DeclaredRows:
         except UNDECODABLE as error:
             raise ValueError(f"{error}. {way_to_write(part is self._keys)}") from None
 
-    def _warn(self, doubt: str) -> None:
-        pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", doubt)
-
     def _check_columns(self, value: bytes) -> None:
-        """Raise ValueError for the faults that every connector rejects: a missing column, or text for a number."""
+        """Raise ValueError for a missing column or text for a number, even if a validator might accept the row."""
         if not self._fields or self._decode is None:
             return
         row = self._decode(value)

@@ -28,6 +28,7 @@ from streamlog.client.declarations.descriptions import (
     store_source_tables,
 )
 from streamlog.client.reading.newest_record import newest_record
+from streamlog.client.reading.stored_keys import stored_keys
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.outdated_copies import warn_of_outdated_copies
@@ -105,15 +106,11 @@ class Destination:
                     "bytes"
                 }:
                     declarations = declarations_of(self.cluster, topic)
-                    kept_keys = None if self.converts_keys else cache(partial(self._stored_keys, topic))
+                    kept_keys = None if self.converts_keys else cache(partial(stored_keys, self.cluster, topic))
                     self._declared[topic] = DeclaredRows(
                         topic, declared.key, declared.value, declarations, kept_keys
                     )
         return self._declared[topic]
-
-    def _stored_keys(self, topic: str) -> set[bytes | None]:
-        partitions = [partition.topic_partition for partition in self.cluster.topic(topic)]
-        return {record.key for tp in partitions for record in read_records(self.cluster, tp)}
 
     def refresh_declarations(self) -> bool:
         """Discard the conversions of topics that were declared again, and return whether there were any."""

@@ -181,9 +181,6 @@ class SourcePart:
         topics = {record.topic for record in records} if names_topics else {self._topic}
         if not any(map(destination.declared_rows, topics)):
             return records
-        for topic, sample in {record.topic: record for record in records}.items():
-            if rows := destination.declared_rows(topic if names_topics else self._topic):
-                rows.check_names(sample.value)
         converted = []
         originals = {}
         misfits = list[Refusal]()

@@ -28,12 +28,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Allow this user to read the topic `_streamlog_flow`, and allow writers to create and write it.",
     ),
     Pitfall(
-        "row-may-not-fit",
-        "A query or connector wrote a row that the declared class may reject or read differently each time. Or an "
-        "imported column seems to be meant for a field with another name.",
-        "Supply a column with values of the field's type, or leave such rows out.",
-    ),
-    Pitfall(
         "blank-is-not-null",
         "`IS NULL` or `IS NOT NULL` met an empty string, which is how an import writes a blank cell of a required `str`.",
         "Test for it too, as in `name IS NULL OR name = ''`. "

@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
@@ -66,13 +65,11 @@ class DeclaredTarget:
         with suppress(SqlError):
             if rules is None and query.query.joins and (simple := plan(KSQLDB)).is_table:
                 return simple
-        problem = "the keys of this query only identify its rows, and are not the values of a column"
-        remedy = "GROUP BY the key, or declare the topic without a key"
         if self.key.outline() != TEXT:
             raise self._error(
-                f"topic {self.topic!r} was declared with keys as {self.key}, but {problem}. {remedy}"
+                f"topic {self.topic!r} was declared with keys as {self.key}, but the keys of this query only identify "
+                "its rows, and are not the values of a column. GROUP BY the key, or declare the topic without a key"
             )
-        pitfalls.warn("row-may-not-fit", f"topic {self.topic!r}", problem, count=0, remedy=remedy)
         return query
 
     def options(self, columns: Sequence[str], keys: Sequence[str]) -> dict[str, Any]:

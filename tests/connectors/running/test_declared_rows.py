@@ -6,6 +6,7 @@ from dataclasses import make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum
+from ipaddress import IPv4Address
 from pathlib import Path
 from uuid import UUID
 
@@ -220,13 +221,38 @@ def test_csv_time_keeps_its_offset(cluster):
     assert current(topic)[1].isoformat() == "2026-03-01T00:30:00+02:00"
 
 
-def test_produce_reports_a_header_that_misses_a_field(cluster):
-    topic = cluster.declare_topic("t", value=make_dataclass("Item", [("unit_price", int, 0)]))
-    Path("in.csv").write_text("Unit Price\n5\n")
-    command = ["produce", "t", "in.csv", "--format", "csv", "--sync", "off"]
-    assert main([*command, "--columns", "unit_price"]) == 0 and pitfalls.take() == []
-    assert main(command) == 0 and "'Unit Price'" in pitfalls.take()[0]
-    assert [record.value.unit_price for record in topic.read()] == [5, 0]
+@pytest.mark.parametrize("route", ["produce", "csv", "json", "before the declaration"])
+def test_column_with_other_punctuation_fills_its_field(cluster, route):
+    item = make_dataclass("Item", [("unit_price", Decimal, 0), ("offset", int, 0)])
+    Path("in.csv").write_text("Unit Price;_offset\n9,50;7\n")
+    Path("in.json").write_text('{"unit-price": 9.50, "_offset": 7}')
+    if route == "before the declaration":
+        cluster.create_topic("t", partitions=2)
+        copy(cluster, connectors.files("in.csv", format="csv"))
+    topic = cluster.declare_topic("t", value=item, partitions=2)
+    if route == "produce":
+        assert main(["produce", "t", "in.csv", "--format", "csv", "--sync", "off"]) == 0
+    elif route in ("csv", "json"):
+        copy(cluster, connectors.files(f"in.{route}", format=route))
+    assert [record.value for record in topic.read()] == [item(Decimal("9.5"), 0)]
+
+
+def test_unused_column_stops_an_import_despite_its_dead_letters(cluster):
+    topic = cluster.declare_topic("t", value=make_dataclass("Item", [("price", int, 0)]), partitions=2)
+    Path("a.csv").write_text("price\n1\n")
+    Path("b.csv").write_text("cost\n2\n")
+    with pytest.raises(ConnectorError, match=r"b\.csv has no column for the field 'price'"):
+        copy(cluster, connectors.files("*.csv", format="csv"), errors_deadletterqueue_topic_name="letters")
+    copy(cluster, connectors.files("*.csv", format="csv", columns=["price"]))
+    assert sorted(record.value.price for record in topic.read()) == [1, 2]
+    assert not list(cluster.topic("letters").read())
+
+
+def test_invalid_address_is_a_dead_letter(cluster):
+    topic = declare(cluster, IPv4Address)
+    save((1, "192.0.2.1"), (2, "192.0.2"))
+    copy(cluster, SOURCES["json"](), errors_deadletterqueue_topic_name="letters")
+    assert current(topic) == {1: IPv4Address("192.0.2.1")} and len(list(cluster.topic("letters").read())) == 1
 
 
 def test_rejected_row_is_resent_only_once_the_class_can_read_it(cluster, capsys):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import declarations_of
+from streamlog.client.reading.stored_keys import stored_keys
 from streamlog.errors import SerializationError
 from streamlog.sql.formats.column_decoders import INVALID, json_or_string, json_value, plain
 from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast
@@ -24,9 +25,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 FITTED_FORMATS: Final = ("json", *BINARY_FORMATS)
-_REMEDY: Final = (
-    "To write the topic's keys, DROP the result with DELETE TOPIC, declare it, and create the query again."
-)
 
 
 class TargetClass(msgspec.Struct, frozen=True):
@@ -95,8 +93,6 @@ class ClassRecords:
             if self.declarations != known:
                 return self._checked(fit, data)
             raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
-        if fitted.doubt is not None:
-            pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", fitted.doubt)
         return fitted.data
 
     def _fitted_key(self, key: bytes) -> Fitted:
@@ -116,11 +112,11 @@ class ClassRecords:
         else:
             given = json_or_string(key if key.lstrip(b"-").isdigit() else readable(key, encoding))
         fitted = self._keys.fit(given)
-        if fitted.data == key or not self._keeps_keys:
-            return fitted
-        message = f"the query writes the key {key!r:.60}, which the topic's format spells {fitted.data!r:.60}"
-        pitfalls.warn("row-may-not-fit", f"topic {self._topic!r}", message, remedy=_REMEDY)
-        return Fitted(key)
+        return Fitted(key) if self._keeps_keys and fitted.data != key and key in self._stored_keys else fitted
+
+    @cached_property
+    def _stored_keys(self) -> set[bytes | None]:
+        return stored_keys(self._cluster, self._topic)
 
     def _fitted_value(self, value: bytes) -> Fitted:
         encoding = self.declarations[-1].value
