@@ -48,7 +48,9 @@ class DeclaredInput:
         self._is_key = is_key
         self._has_cells = has_cells
         self._declarations = [declaration for declaration in declarations if declaration]
-        self._fitter = RowFitter(topic, self._declarations, is_key=is_key, has_cells=has_cells, is_stored=is_reader)
+        self._fitter = RowFitter(
+            topic, self._declarations, is_key=is_key, has_cells=has_cells, is_stored=is_reader
+        )
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
         self.kind_of = lru_cache(4096)(self._declared_kind)
 
@@ -95,7 +97,11 @@ class DeclaredInput:
         used = set(map(letters_of, (*keys, *record.computed, *EXPORT_COLUMNS))).union(*names.values())
         unused = [name for name in columns if letters_of(name) not in used]
         present = set(map(letters_of, columns))
-        omitted = [field.name for field in record.fields if not field.is_required and present.isdisjoint(names[field.name])]
+        omitted = [
+            field.name
+            for field in record.fields
+            if not field.is_required and present.isdisjoint(names[field.name])
+        ]
         if omitted and unused:
             raise ConnectorError(
                 f"{path} has no column for the field {' or '.join(map(repr, omitted)):.200} of topic {self._topic!r}, "

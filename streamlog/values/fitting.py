@@ -147,7 +147,10 @@ class RowFitter:
             if not self._is_stored:
                 declaration.check_defaults(value)
             data = declaration.encode(value)
-            return Fitted(in_order(data, self._field_order) if self._field_order else data, str(doubts[0]) if doubts else None)
+            return Fitted(
+                in_order(data, self._field_order) if self._field_order else data,
+                str(doubts[0]) if doubts else None,
+            )
         except (ValueError, OverflowError) as error:
             raise Misfit(f"{self._subject}: {row!r:.60}: {error}") from None
 
@@ -199,7 +202,9 @@ class _Declaration:
         """Raise `Misfit` if a fitted value leaves a field that its class writes to a factory such as `uuid4`."""
         shape = self._encoding.shape
         for path, field in varying_fields(value, self.types).items() if self._has_omitted_varying else ():
-            if not field.default_is_external and (not shape.fields or shape.field_named(path.partition(".")[0])):
+            if not field.default_is_external and (
+                not shape.fields or shape.field_named(path.partition(".")[0])
+            ):
                 raise Misfit(
                     f"it lacks {path!r}, whose default factory may give another value at each read, and none in "
                     "SQL; supply a value for it"

@@ -20,7 +20,7 @@ from streamlog.client.declarations.key_order import stored_key_order, with_key_o
 from streamlog.client.declarations.option_edits import OptionEdits
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
-from streamlog.client.serde import SchemaSerde, TypedSerde
+from streamlog.client.serde import SchemaSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.config.cluster_config import KAFKA_RETENTION_MS

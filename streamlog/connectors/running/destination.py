@@ -106,7 +106,9 @@ class Destination:
                     "bytes"
                 }:
                     declarations = declarations_of(self.cluster, topic)
-                    kept_keys = None if self.converts_keys else cache(partial(stored_keys, self.cluster, topic))
+                    kept_keys = (
+                        None if self.converts_keys else cache(partial(stored_keys, self.cluster, topic))
+                    )
                     self._declared[topic] = DeclaredRows(
                         topic, declared.key, declared.value, declarations, kept_keys
                     )
