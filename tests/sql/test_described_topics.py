@@ -201,6 +201,7 @@ def test_output_of_a_streams_table_is_a_table_with_its_types(cluster):
 
 
 def test_table_warns_of_expiry_and_of_records_without_keys(cluster):
+    cluster.alter_config({"log.retention.ms": "7d"})
     topic, create = cluster.create_topic("t"), "CREATE OR REPLACE TABLE t (id STRING PRIMARY KEY, n INT)"
     topic.write(b'{"id":"a","n":1}')
     assert "[table-topic-expires]" in str(cluster.sql(create).warnings[0])

@@ -130,7 +130,7 @@ def test_processed_repartition_records_are_deleted():
 
 
 def test_reading_records_older_than_the_retention_time_logs_a_warning(caplog):
-    with streamlog.open(":memory:") as cluster:
+    with streamlog.open(":memory:", log_retention_ms="7d") as cluster:
         cluster.create_topic("in")
         run(cluster, lambda app: app.stream("in").to("out"), [1])
         assert "retention_ms=-1" in caplog.text
@@ -142,7 +142,7 @@ def test_reading_records_older_than_the_retention_time_logs_a_warning(caplog):
 
 
 def test_reading_a_table_from_an_uncompacted_topic_logs_a_warning(caplog):
-    with streamlog.open(":memory:") as cluster:
+    with streamlog.open(":memory:", log_retention_ms="7d") as cluster:
         cluster.create_topic("in")
         cluster.producer().send("in", b"x", key=b"k").result()
         for policy, warns in (("delete", True), ("compact", False)):
