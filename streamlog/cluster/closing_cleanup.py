@@ -174,7 +174,8 @@ class ClosingCleanup:
         finished_ms = self._jobs["retention"].finished_ms
         for broker in self._running_brokers():
             broker.deletions.find_orphans()  # a short run may have ended before a deleted topic's logs were removed
-        self._visit_logs("retention", limit, self._has_retention, self._retain)
+        retain = partial(self._retain, self._cluster.housekeeping.run_limits(is_short=True))
+        self._visit_logs("retention", limit, self._has_retention, retain)
         if not self._await_deletions(limit):
             self._jobs["retention"] = msgspec.structs.replace(
                 self._jobs["retention"], finished_ms=finished_ms
@@ -192,10 +193,10 @@ class ClosingCleanup:
         config = broker.topic_config(topic)
         return config.deletes and (config.retention_bytes >= 0 or self._retention_ms(broker, topic) >= 0)
 
-    def _retain(self, partition: Partition, limit: _TimeLimit) -> bool:
+    def _retain(self, limits_of: LimitsOf, partition: Partition, limit: _TimeLimit) -> bool:
         broker = partition.home
         retention_ms = self._retention_ms(broker, self._cluster.topic(partition.topic))
-        while (has_moved := try_to_retain(broker, partition, retention_ms, limit.has_passed)) is None:
+        while (has_moved := try_to_retain(limits_of, partition, retention_ms, limit.has_passed)) is None:
             if limit.has_passed():
                 return False
             limit.wait([broker])
@@ -211,16 +212,15 @@ class ClosingCleanup:
 
     def _apply_compaction(self) -> None:
         limit = _TimeLimit(self._cluster.runtime)
-        compact = partial(self._compact, self._cluster.housekeeping.run_limits(is_short=True))
+        compact = partial(
+            self._compact, self._cluster.housekeeping.run_limits(is_short=True, is_thorough=False)
+        )
         self._visit_logs(
             "compaction", limit, lambda broker, topic: broker.topic_config(topic).compacts, compact
         )
 
     def _compact(self, limits_of: LimitsOf, partition: Partition, limit: _TimeLimit) -> bool:
-        try:
-            limits = limits_of(partition)
-        except ReadersUnknownError:
-            return False
+        limits = limits_of(partition)
         while True:
             truncations = partition.truncations
             work = due_compaction(self._cluster, partition, limits, is_short=True)
@@ -250,6 +250,8 @@ class ClosingCleanup:
             for broker, topic, number in logs[remaining.pop()]:
                 try:
                     has_backlog |= not clean(broker.partition(topic, number), limit)
+                except ReadersUnknownError:
+                    has_backlog = True
                 except ReplicaNotAvailableError:
                     continue  # reassigned away and back: the old log is still being deleted
                 except StreamlogError as error:  # a corrupt log must not keep the others from being cleaned

@@ -139,7 +139,9 @@ class Housekeeping:
                 self._holds = self._holds or holds
         return self._holds
 
-    def run_limits(self, *, is_short: bool = False, is_vacuum: bool = False) -> LimitsOf:
+    def run_limits(
+        self, *, is_short: bool = False, is_vacuum: bool = False, is_thorough: bool = True
+    ) -> LimitsOf:
         """Return the function that tells one run what to keep in a replica. A vacuum waits for no reader."""
         run: RunLimits | None = None
 
@@ -147,7 +149,11 @@ class Housekeeping:
             nonlocal run
             if FLOW_TOPIC not in self._cluster.topics:  # no topic is described
                 return None
-            run = run or self.holds.start_run(is_short=is_short, is_vacuum=is_vacuum)
+            from streamlog.cluster.holds.cleaning import RunLimits
+
+            run = run or RunLimits(
+                self.holds, is_short=is_short, is_vacuum=is_vacuum, is_thorough=is_thorough
+            )
             return run.of(replica)
 
         return limits_of
@@ -372,7 +378,7 @@ class Housekeeping:
         )
 
     def _run(self, force: bool, compacted_only: bool, is_vacuum: bool = False) -> CleanerReport:
-        limits_of = self.run_limits(is_vacuum=is_vacuum)
+        limits_of = self.run_limits(is_vacuum=is_vacuum, is_thorough=not compacted_only)
         reports: list[CleanerReport] = []
         errors: list[StreamlogError] = []
         for broker in self._cluster.brokers:
@@ -419,7 +425,7 @@ class Housekeeping:
                         continue
                     partition = broker.partition(topic.name, number)
                     if not compacted_only:
-                        retained += self._retain(broker, partition, force)
+                        retained += self._retain(limits_of, partition, force)
                     if config.compacts and (force or self._cluster.config.log_cleaner_enable):
                         change = self._compact(limits_of, partition, force)
                         compacted += change is not None
@@ -436,7 +442,7 @@ class Housekeeping:
                     errors.append(error)
         return CleanerReport(retained, compacted, freed)
 
-    def _retain(self, broker: Broker, partition: Partition, force: bool) -> bool:
+    def _retain(self, limits_of: LimitsOf, partition: Partition, force: bool) -> bool:
         """Apply retention to one partition, and return whether its log start offset advanced.
 
         If an earlier deletion is still in progress, wait for it if `force` is true. Otherwise leave the
@@ -445,11 +451,11 @@ class Housekeeping:
         clock = self._cluster.runtime.clock
         deadline_ms = clock.monotonic_ms() + INTERNAL_WAIT_MS
         tick: Pending | None = None
-        while (has_moved := try_to_retain(broker, partition, partition.config.retention_ms)) is None:
+        while (has_moved := try_to_retain(limits_of, partition, partition.config.retention_ms)) is None:
             if not force or self._stopped or clock.monotonic_ms() >= deadline_ms:
                 return False
             if tick is None or tick.done:  # one at a time, or they pile up at a paused broker
-                tick = broker.post(Tick())  # makes the broker continue the deletion
+                tick = partition.home.post(Tick())  # makes the broker continue the deletion
             self._cluster.runtime.waiter().wait(BUSY_POLL_MS)
         return has_moved
 

@@ -24,9 +24,9 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.storage.key_entries import INDEXED_SLICE_BYTES, LOOKUP_INDEX
 
 if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
     from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.holds.cleaning import Limits
+    from streamlog.cluster.holds.cleaning import Limits, LimitsOf
+    from streamlog.config import TopicConfig
     from streamlog.storage.cleaner import CleanerCheckpoint, CompactionWork, ProducerTail
     from streamlog.storage.log import Reader
     from streamlog.storage.retention import Outline
@@ -38,18 +38,26 @@ class ReadersUnknownError(Exception):
     """A replica may belong to a table whose readers are unknown right now. A later run compacts it."""
 
 
+def has_expiring_rows(config: TopicConfig) -> bool:
+    """Return whether a topic is compacted, and its records also expire by age."""
+    return config.compacts and config.deletes and config.retention_ms >= 0
+
+
 def try_to_retain(
-    broker: Broker, partition: Partition, retention_ms: int, must_pause: Callable[[], bool] = bool
+    limits_of: LimitsOf, partition: Partition, retention_ms: int, must_pause: Callable[[], bool] = bool
 ) -> bool | None:
     """Apply retention, and return whether the log start offset advanced.
 
     Return None if an unfinished deletion still counts toward the log's size. If `must_pause` returns true, only
-    the batches that have been examined so far are deleted.
+    the batches that have been examined so far are deleted. Raises ReadersUnknownError.
     """
+    broker = partition.home
     view = partition.view
     config = partition.config
     if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
         return False
+    limits = limits_of(partition) if retention_ms >= 0 and has_expiring_rows(config) else None
+    expired = limits and limits.expired
     if not partition.serves:
         return False  # a follower gets its log start offset from the leader
     from streamlog.storage import retention
@@ -63,12 +71,13 @@ def try_to_retain(
             return None
         start = retention.plan_retention(
             _until(must_pause, retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset)),
-            now_ms=broker.clock.wall_ms(),
+            now_ms=expired.now_ms if expired else broker.clock.wall_ms(),
             retention_ms=retention_ms,
             retention_bytes=config.retention_bytes,
             size_bytes=view.size_bytes,
             log_start_offset=view.log_start_offset,
             high_watermark=view.high_watermark,
+            time_end_offset=expired.end_offset if expired else None,
         )
     if start <= view.log_start_offset:
         return False
@@ -160,6 +169,7 @@ def due_compaction(
         is_replicated=cluster.is_replicated,
         paused=paused,
         keeps_tombstone=limits.keeps_tombstone if limits else None,
+        identities=limits.identities if limits else None,
         held_end_offset=held_end,
     )
 

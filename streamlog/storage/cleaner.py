@@ -89,6 +89,7 @@ SAMPLE_BYTES_MAX: Final = 64 * 1024 * 1024
 RECHECK_MS: Final = 3_600_000
 """The time after which a pass is due again if it has kept a tombstone past its horizon."""
 _DIGEST_BYTES: Final = 16
+Keys = Sequence[bytes | None]
 
 
 class Dirtiness(msgspec.Struct, frozen=True, gc=False):
@@ -145,6 +146,8 @@ class CompactionWork(msgspec.Struct, frozen=True):
     paused: PausedPass | None = None  # the pass to continue, whose end is `end_offset`
     keeps_tombstone: Callable[[bytes | None, int, int], bool] | None = None
     """Gets the key, offset and timestamp of a tombstone past its horizon, and returns whether it must stay."""
+    identities: Callable[[Keys], Keys] | None = None
+    """Returns the same bytes for the spellings of a key, if it can have several."""
     held_end_offset: int = 0
     """If this is after `end_offset`, the tombstones between the two expire, but other versions stay."""
 
@@ -444,7 +447,7 @@ class Compaction:
                     continue
                 if transactions.on_batch(batch) or not batch.record_count:
                     continue
-                offsets = dict.fromkeys(_fingerprints(batch.columns().keys), batch.base_offset)
+                offsets = dict.fromkeys(self._fingerprints(batch.columns().keys), batch.base_offset)
                 if latest and self._overflows(offsets):
                     return batch.base_offset
                 latest.update(offsets)
@@ -458,7 +461,7 @@ class Compaction:
                 if batch.is_control or not self._is_past_horizon(batch):
                     continue  # an aborted batch never gets a horizon
                 columns = batch.columns()
-                keys = _fingerprints(columns.keys)
+                keys = self._fingerprints(columns.keys)
                 expired = sorted(self._expired(batch, columns, range(len(keys))))
                 erased = {keys[index]: batch.base_offset + columns.offsets[index] for index in expired}
                 if self._erased and self._overflows(erased):
@@ -466,6 +469,10 @@ class Compaction:
                 self._erased.update(erased)
                 self._latest.update(dict.fromkeys(erased, batch.base_offset))
         return self.work.held_end_offset
+
+    def _fingerprints(self, keys: Keys) -> list[bytes | None]:
+        identities = self.work.identities
+        return _shortened(keys if identities is None else identities(keys))
 
     def _overflows(self, offsets: Mapping[bytes | None, int]) -> bool:
         """Return whether adding these keys would overflow the offset map. Only new keys count."""
@@ -543,7 +550,7 @@ class Compaction:
         columns = batch.columns()
         kept = [
             index
-            for index, key in enumerate(_fingerprints(columns.keys))
+            for index, key in enumerate(self._fingerprints(columns.keys))
             if batch.base_offset + columns.offsets[index] > self._erased.get(key, -1)
         ]
         return kept, any(columns.values[index] is None for index in kept)
@@ -556,7 +563,7 @@ class Compaction:
         if aborted or not batch.record_count:
             return [], False
         columns = batch.columns()
-        keys = _fingerprints(columns.keys)
+        keys = self._fingerprints(columns.keys)
         base_offset = batch.base_offset
         newest = map(self._latest.get, keys, repeat(base_offset))
         kept = [index for index, newest_offset in enumerate(newest) if newest_offset == base_offset]
@@ -636,7 +643,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
     return change_bytes
 
 
-def _fingerprints(keys: Sequence[bytes | None]) -> list[bytes | None]:
+def _shortened(keys: Keys) -> list[bytes | None]:
     """Return short keys unchanged, and a digest for each long key.
 
     A digest is one byte longer than the longest unhashed key, so the two kinds cannot collide.

@@ -58,11 +58,13 @@ def plan_retention(
     size_bytes: int,
     log_start_offset: int,
     high_watermark: int,
+    time_end_offset: int | None = None,
 ) -> int:
     """Return the log start offset after retention, which is `log_start_offset` if nothing has expired.
 
     `outlines` comes from `iterate_outlines(reader, log_id, log_start_offset)`, and is consumed up to the
-    first retained batch. A limit of -1 means unlimited; a compact-only topic passes -1 for both.
+    first retained batch. A limit of -1 means unlimited; a compact-only topic passes -1 for both. From
+    `time_end_offset` on, only the size limit applies.
     """
     start_offset = log_start_offset
     by_time = retention_ms != UNLIMITED
@@ -72,6 +74,7 @@ def plan_retention(
             break
         newest = outline.newest_timestamp
         by_time = by_time and newest >= 0 and now_ms - newest > retention_ms
+        by_time = by_time and (time_end_offset is None or outline.next_offset <= time_end_offset)
         if not by_time and excess_bytes < outline.size_bytes:
             break
         excess_bytes -= outline.size_bytes

@@ -50,6 +50,11 @@ def key_identities(encoding: Encoding | None) -> Identities | None:
     return partial(_of_all, lambda key: KEY_ENCODER.encode(_decode_json(key)))
 
 
+def as_stored(keys: Keys) -> Keys:
+    """Return the identities of keys that have only one spelling."""
+    return keys
+
+
 def _of_all(identify: Callable[[bytes], bytes], keys: Keys) -> Keys:
     identities = []
     for key in keys:

@@ -24,6 +24,7 @@ from streamlog.core.replica.leadership import low_watermark
 from streamlog.core.replica.replica import delete_records_target, head_deleted, recoded, truncated
 from streamlog.errors import PolicyViolationError, StorageError
 from streamlog.storage import log
+from streamlog.storage.checkpoints import put_compacted_end
 from streamlog.storage.keys import checkpoint_key
 
 if TYPE_CHECKING:
@@ -217,7 +218,9 @@ def _loaded(broker: Broker, turn: Turn, pending: Pending, topic: str, number: in
 def _raise_log_start(broker: Broker, turn: Turn, partition: Partition, start: int) -> None:
     draft = partition.draft(turn)
     if start > draft.state.log_start_offset:
-        broker.transaction(turn, reclaiming=True)
+        transaction = broker.transaction(turn, reclaiming=True)
+        if partition.config.compacts:  # an expired row may have been renewed after the end of a read
+            put_compacted_end(transaction, partition.log_id, partition.state.last_stable_offset)
         draft.state = head_deleted(draft.state, start, 0)
         turn.effects.append(lambda: broker.deletions.trim(partition))
 

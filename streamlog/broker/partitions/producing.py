@@ -37,7 +37,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     waiting: list[tuple[Partition, int, int]] = []  # the entries that await replication (`acknowledgements`)
     for name, number, batch in request.entries:
         is_conditional = batch.leader_epoch == CONDITIONAL
-        row_condition = None
+        row_condition = request.condition
         try:
             partition = broker.partition(name, number)
             draft = partition.draft(turn)
@@ -55,7 +55,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             results.append(Produced(-1, -1, -1, error))
             turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
             continue
-        if is_conditional and known is None:
+        if (is_conditional or row_condition is not None) and known is None:
             if row_condition is None:
                 rejection = append_rejection(turn, draft, batch)
             else:

@@ -27,6 +27,7 @@ from streamlog.format.batch import Batch
 
 if TYPE_CHECKING:
     from streamlog.broker.requests.producer_identity import ProducerIdentity
+    from streamlog.broker.requests.update_batches import RowCondition
     from streamlog.core.transaction.producer_state import ProducerState
 
 LATEST: Final = -1
@@ -71,6 +72,8 @@ class Produce(msgspec.Struct, frozen=True):
     """
     joins_transaction: bool = False
     """Whether a guest, which knew of no replicas, left it to the leader to add the partitions."""
+    condition: RowCondition | None = None
+    """The condition on which the cleaner appends the tombstones of expired rows."""
 
 
 class Produced(msgspec.Struct, frozen=True):

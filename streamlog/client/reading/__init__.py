@@ -4,7 +4,6 @@ log_follower                     reading the records that a topic has gained
 committed_records, decided_offsets
                                  reading past open transactions, for the current rows of a table
 stale_copies, retention_limits   when a copy of a topic must be rebuilt, and when a row expires
-expired_rows                     the warning for a program that keeps expired rows
 record_decoder                   decoding records, and comparing their keys
 latest, newest_record, duplicates
                                  the latest record of a key or topic, and resent copies

@@ -10,14 +10,12 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, check_open
 from streamlog.client.groups.processing import ProcessWorker
 from streamlog.client.groups.worker import current_worker
 from streamlog.client.reading.latest import LatestRecords
 from streamlog.client.reading.log_follower import ALL_FIELDS
-from streamlog.client.reading.record_decoder import AS_STORED, RecordDecoder, records_in
-from streamlog.client.record_serdes import needs_record
+from streamlog.client.reading.record_decoder import RecordDecoder, records_in
 from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.overwrites import Overwrites, RowRead
 from streamlog.client.topics.stale_reads import QueryCheck, await_own_outputs
@@ -157,27 +155,7 @@ class TableRows:
             own = list(group)
             keys = list(map(self._decoder.identify, own))
             latest.add(columns_of(own, ALL_FIELDS), keys, own, identities=keys)
-        rows = {entry[-2]: entry[-1] for _, entries in latest.by_partition() for entry in entries}
-        if (
-            self.spelling is not AS_STORED
-            and len(rows) < len(ordered)
-            and not needs_record(self._decoder.formats.key)
-        ):
-            self._check_spellings(ordered, rows)
-        return rows
-
-    def _check_spellings(self, records: list[Record], rows: dict[bytes, Record]) -> None:
-        for record in records:
-            if (
-                record.value is not None
-                and (latest := rows[self._decoder.identify(record)]).key != record.key
-            ):
-                message = (
-                    f"one key is stored as both {record.key!r:.80} and {latest.key!r:.80}. get() and items() use "
-                    "the latest record, but SQL and compaction see two rows"
-                )
-                pitfalls.warn("table-key-stored-twice", f"topic {self.topic!r}", message, count=0)
-                return
+        return {entry[-2]: entry[-1] for _, entries in latest.by_partition() for entry in entries}
 
     def _pending(self, worker: ProcessWorker) -> Mapping[bytes, Record]:
         return worker.pending_rows(backend_of(self._cluster), self.topic, self.spelling)

@@ -5,6 +5,7 @@ Invariants:
  2. A run compacts only the records that a table had before its readers were surveyed. A reader that starts during
     the run therefore misses nothing that is written after its start.
  3. Stalls are measured from the first run that finds a reader behind, so a hold never ends early.
+ 4. Retention deletes a declared table's row only after its tombstone is committed, and no tombstone that is held.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import msgspec
 
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
+from streamlog.cluster.holds.expiry import ExpiredRows, RowExpiry, remove_values
 from streamlog.cluster.holds.held_sizes import HeldSizes
 from streamlog.cluster.holds.moved_keys import MovedKeys
 from streamlog.cluster.holds.stalled_holds import StalledHolds
@@ -28,11 +30,12 @@ from streamlog.cluster.holds.survey import (
     load_stalls,
     read_catalogue,
 )
-from streamlog.cluster.partition_cleaning import ReadersUnknownError
+from streamlog.cluster.partition_cleaning import ReadersUnknownError, has_expiring_rows
 from streamlog.core.table_holds import with_change
 from streamlog.errors import DiskFullError, StoreFullError, StreamlogError
 from streamlog.pitfalls.missed_changes import warn_of_missed_changes
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
+from streamlog.values.equal_keys import Identities, as_stored, key_identities
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -50,9 +53,19 @@ class Limits:
         versions_offset: The first record that a reader of all versions has not read, or None if there is none.
         expires_tombstones: Whether tombstones must expire even after `versions_offset`.
         overdue_ms: The timestamp before which `max.compaction.lag.ms` overrides all holds.
+        identities: Returns the same bytes for the spellings of a key.
+        expired: The part of the log that retention may delete by age, if the table's rows expire.
     """
 
-    def __init__(self, replica: Partition, end_offset: int, holds: list[Hold], moved: MovedKeys) -> None:
+    def __init__(
+        self,
+        replica: Partition,
+        end_offset: int,
+        holds: list[Hold],
+        moved: MovedKeys,
+        identities: Identities,
+        expired: ExpiredRows | None,
+    ) -> None:
         self._number = number = replica.number
         self._moved = moved
         self._tombstones_offset = min(
@@ -64,6 +77,10 @@ class Limits:
         )
         self.expires_tombstones = not all(hold.keeps_tombstones for hold in holds)
         self.overdue_ms = replica.home.clock.wall_ms() - replica.config.max_compaction_lag_ms
+        self.identities = identities
+        self.expired = expired and expired._replace(
+            end_offset=min(expired.end_offset, self._tombstones_offset)
+        )
 
     def keeps_tombstone(self, key: bytes | None, offset: int, timestamp: int) -> bool:
         """Return whether a tombstone must stay although its delete horizon has passed."""
@@ -83,10 +100,8 @@ class TableHolds:
         self._stored = load_stalls(cluster.metadata.environment)
         self.stalls = dict(self._stored)
         self.stalled = StalledHolds(cluster)
-        self.sizes = HeldSizes(cluster)
-
-    def start_run(self, *, is_short: bool, is_vacuum: bool) -> RunLimits:
-        return RunLimits(self, is_short, is_vacuum)
+        self.sizes = HeldSizes()
+        self.expiry = RowExpiry(cluster)
 
     def survey(self) -> OwnerSurvey:
         survey = OwnerSurvey(self.cluster, self.catalogue)
@@ -140,17 +155,21 @@ class TableHolds:
 class RunLimits:
     """The limits of one run of the cleaner, which visits the partitions of a topic one after another."""
 
-    def __init__(self, holds: TableHolds, is_short: bool, is_vacuum: bool) -> None:
+    def __init__(self, holds: TableHolds, *, is_short: bool, is_vacuum: bool, is_thorough: bool) -> None:
+        """With `is_thorough`, all expired rows are deleted, as they must be before retention."""
         self._holds = holds
         self._cluster = holds.cluster
         self._is_short = is_short
         self._is_vacuum = is_vacuum
+        self._is_thorough = is_thorough
         self._survey: OwnerSurvey | None = None
         self._ends: dict[Partition, int] = {}
         """The last stable offset of each replica of a table, from before the survey."""
         self._topic_id = ""
         self._limits: dict[Partition, Limits] = {}
         """The limits in the table with that ID."""
+        self._expired: dict[str, list[ExpiredRows] | None] = {}
+        """The result of `_expire` for each table, which all of its replicas share."""
 
     def of(self, replica: Partition) -> Limits | None:
         """Return a replica's limits, or None if its topic is not a table. Raises ReadersUnknownError."""
@@ -173,6 +192,10 @@ class RunLimits:
         if table.topic_id != self._topic_id:
             self._topic_id = table.topic_id
             self._limits = {}
+        identities = key_identities(survey.catalogue.declared_keys.get(table.topic_id)) or as_stored
+        if table.topic_id not in self._expired:
+            self._expired[table.topic_id] = self._expire(table, identities)
+        expired = self._expired[table.topic_id]
         holds = [] if self._is_vacuum else survey.holds(table, self._holds.stalls)
         replicas = [replica for replica in _replicas(broker, table) if replica in self._ends]
         if oversized := self._holds.sizes.oversized(table, replicas, holds, self._is_short):
@@ -182,9 +205,34 @@ class RunLimits:
             self._holds.save()
             holds = survey.holds(table, self._holds.stalls)
         self._holds.stalled.check(table, replicas, holds, self._is_short)
-        moved = MovedKeys(self._cluster, table, replicas, self._is_short)
+        moved = MovedKeys(self._cluster, table, replicas, identities, self._is_short)
         for replica in replicas:
-            self._limits[replica] = Limits(replica, self._ends[replica], holds, moved)
+            rows = expired[replica.number] if expired else None
+            self._limits[replica] = Limits(replica, self._ends[replica], holds, moved, identities, rows)
+            if rows is not None and self._is_thorough:
+                self._remove_held_values(table, replica, holds, rows)
+
+    def _expire(self, table: TopicImage, identities: Identities) -> list[ExpiredRows] | None:
+        """Write the tombstones of a table's expired rows. Return None unless it is declared and has a retention."""
+        config = self._cluster.topic_config(table.name)
+        if table.topic_id not in self._holds.catalogue.declared_keys or not has_expiring_rows(config):
+            return None
+        expiry = self._holds.expiry
+        if not self._is_thorough and (self._is_short or expiry.is_resting(table)):
+            return None
+        return expiry.delete_rows(table, config.retention_ms, identities)
+
+    def _remove_held_values(
+        self, table: TopicImage, replica: Partition, holds: list[Hold], rows: ExpiredRows
+    ) -> None:
+        """Remove the expired values that retention cannot delete, because it must keep unread tombstones."""
+        readers = [hold.reader for hold in holds if hold.keeps_tombstones]
+        if any(reader.offset(replica.number) < rows.values_end_offset for reader in readers):
+            removed_end = remove_values(replica, rows)
+            for reader in readers:
+                if reader.is_group and reader.offset(replica.number) < removed_end:
+                    self._holds.note(table.topic_id, reader, has_missed=True)
+                    warn_of_missed_changes(reader.kind, reader.name, table.name)
 
     def _start_survey(self) -> OwnerSurvey:
         table_ids = self._holds.catalogue.table_ids

@@ -15,7 +15,6 @@ from streamlog.core.table_holds import Hold, TableReader, excess_bytes
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.core.cluster.cluster_image import TopicImage
 
 RECHECK_MS: Final = 86_400_000
@@ -27,8 +26,7 @@ KEYS_MAX: Final = 500_000
 class HeldSizes:
     """The sizes of the holds that this process has measured."""
 
-    def __init__(self, cluster: BrokerCluster) -> None:
-        self._cluster = cluster
+    def __init__(self) -> None:
         self._due: dict[tuple[int, str, bool], tuple[int, int]] = {}
         """For a broker, a table and whether the store is full: the size and the time at which to measure again."""
 
@@ -63,7 +61,7 @@ class HeldSizes:
 
     def _unread_bytes(self, replica: Partition, readers: Sequence[TableReader]) -> int:
         start = min(reader.offset(replica.number) for reader in readers)
-        return sum(batch.size_bytes for batch in unaborted_batches(self._cluster, replica, start))
+        return sum(batch.size_bytes for batch in unaborted_batches(replica, start))
 
     def _measure(self, replica: Partition, readers: Sequence[TableReader], replaced: Counter[str]) -> int:
         """Return the size of a replica's live rows, and add that of the rows that each reader's unread ones replace.
@@ -75,7 +73,7 @@ class HeldSizes:
         total_bytes = 0
         waiting = sorted(readers, key=lambda reader: -reader.offset(replica.number))
         behind = []
-        for batch in unaborted_batches(self._cluster, replica):
+        for batch in unaborted_batches(replica):
             while waiting and waiting[-1].offset(replica.number) <= batch.last_offset:
                 behind.append(waiting.pop().key)
                 replaced[behind[-1]] -= total_bytes - stride * sum(sizes.values())

@@ -52,7 +52,7 @@ class StalledHolds:
         cleanable_ms = self._cluster.runtime.clock.wall_ms() - replica.config.min_compaction_lag_ms
         hashes: set[int] = set()
         start_offset = max(0, held_offset - SAMPLED_RECORDS // 2) if is_short else 0
-        for batch in unaborted_batches(self._cluster, replica, start_offset):
+        for batch in unaborted_batches(replica, start_offset):
             if is_short and len(hashes) > SAMPLED_RECORDS:
                 break
             columns = batch.columns()

@@ -55,7 +55,12 @@ class Catalogue:
                 elif kind == "topic" and rest.count(":") == 2:  # NAME:ID:DIGEST
                     description = msgspec.json.decode(value, type=Description)
                     descriptions.setdefault(rest.split(":")[1], []).append(description)
-        self.table_ids = {topic_id for topic_id, found in descriptions.items() if merged(found).kind == TABLE}
+        topics = {topic_id: merged(found) for topic_id, found in descriptions.items()}
+        self.table_ids = {topic_id for topic_id, topic in topics.items() if topic.kind == TABLE}
+        self.declared_keys = {
+            topic_id: topics[topic_id].key for topic_id in self.table_ids if topics[topic_id].is_declared
+        }
+        """The key's encoding in each declared table, if its writers agree on one."""
 
 
 def is_outage(error: StreamlogError) -> bool:

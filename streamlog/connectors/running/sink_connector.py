@@ -23,12 +23,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import Cancellation
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.declarations.expired_rows import check_rows_can_expire
 from streamlog.client.declarations.holds import START, hold_tables
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
-from streamlog.client.reading.expired_rows import warn_if_rows_expire
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
@@ -194,7 +194,7 @@ class SinkConnector(Connector):
         self._cancellation = Cancellation()
         self._prepare_export(self._sql)
         for topic in self.topics if self._sink.keeps_rows else ():
-            warn_if_rows_expire(self.cluster, topic, f"connector {self.name!r}")
+            check_rows_can_expire(self.cluster, topic, f"connector {self.name!r}")
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)

@@ -18,13 +18,6 @@ PITFALLS: Final = (
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
     Pitfall(
-        "expired-rows-kept",
-        "A view, store, join or sink keeps the rows of a table after they have expired, because that writes no "
-        "tombstone.",
-        "Read the table itself with `get`, `items` or a SELECT, which omit expired rows. Or end the expiry with "
-        '`alter_config(cleanup_policy="compact")` on the table, and delete rows by writing `None`.',
-    ),
-    Pitfall(
         "versions-not-kept",
         "A join looks up a table with `versioned=True`, but compaction may remove its earlier rows at any time.",
         'Call `alter_config(min_compaction_lag_ms="30d")` on the table, with the age of the oldest records to be '
@@ -41,10 +34,5 @@ PITFALLS: Final = (
         "A table's rows exceed the memory limit, so each lookup reads the whole topic.",
         "Declare the table with `index=True`, or set the environment variable STREAMLOG_TABLE_MEMORY_MB to a higher "
         "limit, or to 0 to scan on purpose.",
-    ),
-    Pitfall(
-        "table-key-stored-twice",
-        "Equal keys of a table have different bytes, such as `42` and `042`, so neither replaces the other in the log.",
-        "Delete the unwanted form with `cluster.topic(NAME).write(None, key=BYTES)`, and then write the row again.",
     ),
 )

@@ -299,7 +299,8 @@ class InputReader:
         buffer = self.buffers[tp]
         rule = self._timing.rules.get(tp.topic)
         if not buffer.has_records and columns.timestamps:
-            self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
+            if not columns.values or columns.values[0] is not None:  # a held tombstone outlasts the retention
+                self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
             if rule is not None and (
                 self.first_written_ms is None or columns.timestamps[0] < self.first_written_ms
             ):

@@ -1,11 +1,11 @@
-"""Warn at the start of a run about tables whose options will later make the results wrong."""
+"""Check at the start of a run for tables whose options would later make the results wrong."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
-from streamlog.client.reading.expired_rows import warn_if_rows_expire
+from streamlog.client.declarations.expired_rows import check_rows_can_expire
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import backend_of
 from streamlog.streams.rows.topology import topics_of, upstream_of
@@ -20,7 +20,7 @@ def check_tables(program: RunnableProgram, cluster: Cluster) -> None:
     """Check the options of the topics that a program reads as tables."""
     existing = set(cluster.topics)
     for topic in sorted(_kept_tables(program) & existing):
-        warn_if_rows_expire(cluster, topic, program.subject)
+        check_rows_can_expire(cluster, topic, program.subject)
     for topic in sorted(_versioned_tables(program) & existing):
         if _loses_versions(cluster, topic):
             message = (

@@ -94,7 +94,7 @@ def test_new_row_replaces_one_from_the_future_in_another_spelling(cluster, parti
     table = declare(cluster, key=int)
     later_ms = table.write(0, key=1).timestamp + 60_000
     cluster.topic("t").write(b"10", key=b"07", partition=partition, timestamp=later_ms)
-    with warnings_as_errors("table-key-stored-twice"):
+    with warnings_as_errors():
         assert table.update(7, increment) == table.get(7) == 11
     assert min(record.timestamp for record in table.read(key=7)) == later_ms
 

@@ -168,7 +168,7 @@ def test_keys_are_compared_by_value(cluster, key, stored):
     with warnings_as_errors():
         raw.write(b"1", key=stored, timestamp=1)
         assert (table.get(key), table.items()) == (1, [(key, 1)])
-    with warnings_as_errors("table-key-stored-twice"):
+    with warnings_as_errors():
         table.write(2, key=key, timestamp=2)
         assert (table.get(key), table.items()) == (2, [(key, 2)])
     streamlog.pitfalls.take()

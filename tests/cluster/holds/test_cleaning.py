@@ -197,7 +197,7 @@ def test_retention_and_delete_records_win(prices):
     first.delete_records(first.high_watermark)
     assert first.read(first.log_start_offset, 10) == []
     prices.wait()
-    assert list(prices.table.read()) == []
+    assert {record.value for record in prices.table.read()} == {None}
 
 
 @pytest.mark.parametrize("read", [function_sink, lookup])

@@ -1,13 +1,15 @@
-"""A run warns at its start of tables whose options will later make its results wrong."""
+"""A run checks at its start for tables whose options will later make its results wrong."""
 
 from dataclasses import dataclass
 
 import pytest
 
 from streamlog import Streams, col, connectors
+from streamlog.errors import StreamlogError
 from tests.streams.pricing import Pricing
 from tests.streams.remedies.shop import quoted
 from tests.streams.scenes import warned
+from tests.support.backend_kinds import cluster_of_kind
 
 
 @dataclass
@@ -39,38 +41,31 @@ def sink(target):
 
 KEEPING = {
     "store": application(lambda app, sessions, _: app.table(sessions).group_by(col.plan).count()),
-    "join": application(lambda app, sessions, visits: app.stream(visits).join(app.table(sessions))),
     "global": application(lambda app, sessions, visits: app.stream(visits).join(app.global_table(sessions))),
-    "to_table": application(lambda app, sessions, _: app.stream(sessions).to_table("rows")),
-    "view": query("CREATE TABLE reader AS SELECT * FROM sessions"),
-    "sum": query("CREATE TABLE reader AS SELECT plan, COUNT(*) AS n FROM sessions GROUP BY plan"),
+    "sum": query(
+        "CREATE TABLE IF NOT EXISTS reader AS SELECT plan, COUNT(*) AS n FROM sessions GROUP BY plan"
+    ),
     "sink": sink(lambda folder: connectors.sql(f"sqlite:///{folder}/copy.db")),
 }
 NOT_KEEPING = {
     "changes": application(lambda app, sessions, _: app.stream(sessions).group_by_key().count()),
     "function": sink(lambda folder: lambda records: None),
-    "select": lambda cluster, sessions, folder: cluster.sql("SELECT COUNT(*) FROM sessions"),
 }
 
 
 @pytest.mark.parametrize("name", [*KEEPING, *NOT_KEEPING])
-def test_reader_that_keeps_expired_rows_is_warned(cluster, tmp_path, name):
-    sessions = cluster.declare_topic(
-        "sessions", key=str, value=Session, table=True, partitions=2, retention_ms="1h"
-    )
-    sessions.write(Session("pro"), key="ann")
-    run = (KEEPING | NOT_KEEPING)[name]
-    run(cluster, sessions, tmp_path)
-    messages = warned()
-    assert list(messages) == ["expired-rows-kept"] * (name in KEEPING)
-    if name in ("store", "sink"):
-        eval(
-            quoted(messages["expired-rows-kept"], r"alter_config\(.*?\)"),
-            {"alter_config": sessions.alter_config},
+def test_reader_that_would_keep_expired_rows_on_kafka_is_rejected(tmp_path, monkeypatch, name):
+    with cluster_of_kind("kafka", tmp_path / "data") as cluster:
+        sessions = cluster.declare_topic(
+            "sessions", key=str, value=Session, table=True, partitions=2, retention_ms="1h"
         )
-        sessions.write(None, key="ann")
+        sessions.write(Session("pro"), key="ann")
+        run = (KEEPING | NOT_KEEPING)[name]
+        if name in KEEPING:
+            with pytest.raises(StreamlogError, match="would keep the rows of table 'sessions'") as raised:
+                run(cluster, sessions, tmp_path)
+            monkeypatch.setenv(*quoted(str(raised.value), r"STREAMLOG_\w+=\w+").split("="))
         run(cluster, sessions, tmp_path)
-        assert not warned()
 
 
 @pytest.mark.parametrize("route", ["python", "derived"])

@@ -1,0 +1,42 @@
+"""Reject a program that would keep the expired rows of a declared table on Apache Kafka.
+
+Only a directory's cleaner writes the tombstones from which such a program learns of them (`cluster.holds.expiry`).
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster_core import is_remote
+from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.reading.retention_limits import RetentionLimits
+from streamlog.config.durations import format_duration
+from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError, UnsupportedOperationError
+from streamlog.values.descriptions import TABLE, merged
+
+if TYPE_CHECKING:
+    from streamlog.client.services.cluster_clients import ClusterClients
+
+KEEP_VARIABLE: Final = "STREAMLOG_KEEP_EXPIRED_ROWS"
+"""The environment variable that lists the tables whose expired rows the user wants to keep."""
+
+
+def check_rows_can_expire(cluster: ClusterClients, topic: str, reader: str) -> None:
+    """Raise UnsupportedOperationError if the program `reader`, which keeps a topic's rows, would miss their expiry."""
+    if not is_remote(cluster) or topic in os.environ.get(KEEP_VARIABLE, "").replace(",", " ").split():
+        return
+    with suppress(AuthorizationError, UnknownTopicOrPartitionError):
+        row_ms = RetentionLimits(cluster, topic).current().row_ms
+        if row_ms is None:
+            return
+        description = merged(descriptions_of(cluster, topic))
+        if description.is_declared and description.kind == TABLE:
+            raise UnsupportedOperationError(
+                f"{reader} would keep the rows of table {topic!r} after they expire ({format_duration(row_ms)}), "
+                "because Apache Kafka writes no tombstone for them; read the table with get(), items() or a "
+                f"SELECT, or keep the expired rows on purpose with the environment variable {KEEP_VARIABLE}={topic}",
+                topic=topic,
+                is_mistake=True,
+            )
