@@ -266,12 +266,9 @@ def test_no_class_gets_an_unfit_value_silently(scene, warned, writer, kind, misf
     model = kind(misfit.type)
     scene.declare_target(model.declared)
     message = rejection(writer, scene, model, misfit.value)
-    warnings = warned.take()
-    if message or writer not in WITHOUT_CLASS.values():
-        assert_names(message, "copies")
-        assert stored(scene) == []
-    else:  # Only the class knows whether it would coerce the value.
-        assert_names("\n".join(warnings), "copies", "(?i)detail")
+    warned.take()
+    assert_names(message, "copies")
+    assert stored(scene) == []
 
 
 @cells(writer=WITH_POLICY, policy=POLICIES)

@@ -4,6 +4,7 @@ from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from typing import TypedDict
+from uuid import UUID
 
 import pytest
 
@@ -222,6 +223,22 @@ def test_join_of_tables_keeps_the_left_keys(cluster, start):
     cluster.declare_topic("notes", key=str, value=Note, table=True).write(Note("hi"), "x")
     statement = f"{start} SELECT p.key, note FROM places p JOIN notes n ON p.shop = n.key;"
     assert run(cluster, statement * 2, int, value=Note, table=True) == {7: Note("hi")}
+
+
+def test_query_that_is_older_than_the_declaration_keeps_only_its_stored_keys(tmp_path):
+    def sell(cluster, *shops):
+        for shop in shops:
+            cluster.declare_topic("sales", key=str, value=Sale).write(Sale(shop.hex, 1, Decimal(1), AT), "z")
+        cluster.sql("CREATE TABLE IF NOT EXISTS t AS SELECT shop, COUNT(*) AS n FROM sales GROUP BY shop")
+        cluster.sql.run(stop_at_end=True)
+
+    old, new = UUID(int=0xA), UUID(int=0xB)
+    with streamlog.open(tmp_path, num_partitions=2, sync="off") as cluster:
+        sell(cluster, old)
+        cluster.declare_topic("t", key=UUID, value=Sparse, table=True, replace=True)
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        sell(cluster, old, new)
+        assert {record.key.decode() for record in cluster.topic("t").read()} == {old.hex, str(new)}
 
 
 def test_keys_that_only_identify_rows_need_a_grouping(cluster):
