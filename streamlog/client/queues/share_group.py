@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, cast
 from msgspec.structs import replace
 
 from streamlog.client import signatures
+from streamlog.client.cluster.missed_deletions import check_changes
 from streamlog.client.cluster_core import backend_of, check_open, components_of, is_remote, runtime_of
 from streamlog.client.consuming.assignment import check_missing, checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
@@ -566,6 +567,8 @@ def _prepare_reading(group: ShareGroup, config: ShareConsumerConfig) -> None:
     missing = [topic for topic in topics if find_topic(cluster, topic) is None]
     check_missing(f"share group {group.group_id!r}", missing, config.stop_at_end)
     declare(group)
+    for topic in () if is_remote(cluster) else topics:
+        check_changes(cluster, "queue", group.group_id, topic, group.offsets)
     if group._changes.get(OFFSET_RESET) is None:
         moved_topics.reject_finished_jobs(cluster, group.group_id, topics)
     if DEAD_LETTERS not in group._groups.options(group.group_id):

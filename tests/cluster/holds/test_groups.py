@@ -63,7 +63,7 @@ def test_every_change_is_read(prices, read):
     assert (values(records, "edited"), values(records, "deleted"), warned()) == (ALL_VERSIONS, [1, None], {})
 
 
-@pytest.mark.parametrize("read", READERS[:3])
+@pytest.mark.parametrize("read", READERS)
 def test_hold_on_too_many_replaced_rows_ends_until_the_next_commit(prices, read, monkeypatch):
     monkeypatch.setattr(table_holds, "REPLACED_BYTES_MAX", 1_000)
     prices.seal()
