@@ -272,10 +272,8 @@ def messages(name: str) -> Response:
     }
     chart = None
     if bars is not None and not is_json():
-        is_searched, before = (
-            bool(filter) and not (is_following or filter.period),
-            length(selected) - length(ranges),
-        )
+        is_searched = bool(filter) and not (is_following or filter.period)
+        before = length(selected) - length(ranges)
         lit = _lit(bars, found, before, is_searched, start != "newest")
         chart = charts.histogram(bars.start_ms, bars.step_ms, bars.counts, lit)
     pinned = None if is_following else _cursor(ranges)
