@@ -32,6 +32,8 @@ PACKAGE = DOCS.parent / "streamlog"
 
 KAFKA_DEFAULTS: dict[str, object] = {
     "auto_offset_reset": "latest",
+    "isolation_level": "read_uncommitted",
+    "retention_ms": 604_800_000,
     "batch_size": 16_384,
     "partitioner": "murmur2",
     "auto_create_topics": True,

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gzip
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -264,9 +265,11 @@ def test_16_errors_use_kafka_error_codes(cluster: streamlog.Cluster, client: Wir
     assert known["error_code"] == 50
 
 
-def test_17_batch_body_is_stored_unchanged_regardless_of_codec(client: WireClient) -> None:
-    sent = bytearray(batch(b"no lz4 at all"))
-    sent[CRC_START + 1] |= 3
+def test_17_batch_body_is_stored_unchanged_in_its_codec(client: WireClient) -> None:
+    plain = batch(b"compressed by the client")
+    sent = bytearray(plain[:61] + gzip.compress(plain[61:], compresslevel=1))
+    sent[8:12] = (len(sent) - 12).to_bytes(4, "big")
+    sent[CRC_START + 1] |= 1
     sent[17:21] = crc32c(bytes(sent[CRC_START:])).to_bytes(4, "big")
     assert produce(client, "orders", bytes(sent))["error_code"] == 0
     assert bytes(fetch(client, "orders", 0)["records"])[CRC_START:] == sent[CRC_START:]
