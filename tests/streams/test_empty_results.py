@@ -124,7 +124,7 @@ def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, 
 @pytest.mark.parametrize(("policy", "expected"), [("delete", ["table-topic-expires"]), ("compact", [])])
 def test_global_table_on_an_expiring_topic_is_reported(cluster, policy, expected):
     cluster.alter_config({"log.retention.ms": "7d"})
-    cluster.create_topic("countries", cleanup_policy=policy)
+    cluster.create_topic("countries", cleanup_policy=policy, retention_ms="7d")
     send(cluster, "orders", [])
     app = Streams(cluster, "shop")
     app.stream("orders").join(app.global_table("countries")).to("taxed")

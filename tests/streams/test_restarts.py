@@ -25,6 +25,7 @@ from streamlog.streams import (
     sum_,
     tumbling,
 )
+from streamlog.streams.deployment.manifest import MANIFEST, write_recorded
 from streamlog.streams.steps import aggregates
 from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.tasks import checkpoint
@@ -232,6 +233,7 @@ def test_decimals_and_times_that_were_stored_as_strings_resume(cluster):
 
     cluster.create_topic("in")
     run("1.10", 9)
+    write_recorded(cluster, "app", {MANIFEST: None})  # those releases wrote none
     cluster.producer().send(
         "app-s-changelog", b'[1,"1.10",["1.10",1],"2026-01-09T00:00:00"]', key=b"k"
     ).result()

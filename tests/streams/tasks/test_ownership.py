@@ -141,7 +141,11 @@ def results(program, function, has_branch, partitions=PARTITIONS):
         driver.run()
         names = {"users", "kept", "seen"}.intersection(app.program.topology.stores)
         stores = {name: dict(driver.store(name).items()) for name in names}
-        return driver.read("out"), driver.read("branch"), stores
+        return (
+            [] if result is None else driver.read("out"),
+            driver.read("branch") if has_branch else [],
+            stores,
+        )
 
 
 @pytest.mark.parametrize("has_branch", [False, True])
