@@ -9,7 +9,6 @@ import math
 from base64 import b64decode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import reduce
@@ -232,14 +231,6 @@ class CountDistinct(Distinct):
 
     def result(self, state: list[SqlValue]) -> int:
         return len(state)
-
-
-class CountDistinctDecimals(CountDistinct):
-    def identity(self, value: SqlValue) -> bytes:
-        """Convert the strings that earlier releases stored."""
-        with suppress(ArithmeticError):
-            value = Decimal(value) if isinstance(value, str) else value
-        return super().identity(value)
 
 
 class OfDistinct(Distinct):

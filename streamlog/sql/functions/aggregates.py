@@ -216,7 +216,6 @@ _PART: Final[Any] = {
     "example": "a fraction from 0 to 1, such as 0.95",
 }
 _BY: Final[Any] = {"constants": 1, "constant": lambda by: isinstance(by, str), "example": "a string"}
-_DISTINCT_DECIMALS: Final = SqlAggregate(accumulators.CountDistinctDecimals, BIGINT, 0)
 COUNT_ROWS: Final = SqlAggregate(lambda of: count(), BIGINT, 0, columns=0)
 AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "COUNT": SqlAggregate(accumulators.CountValues, BIGINT, 0),
@@ -225,12 +224,7 @@ AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "AVG": _numeric(average, accumulators.DecimalAverage, DOUBLE),
     "MIN": _extreme(min_, accumulators.DoubleMin),
     "MAX": _extreme(max_, accumulators.DoubleMax),
-    "COUNT_DISTINCT": SqlAggregate(
-        accumulators.CountDistinct,
-        BIGINT,
-        0,
-        variant=lambda types, _: _DISTINCT_DECIMALS if types[0].name == "DECIMAL" else None,
-    ),
+    "COUNT_DISTINCT": SqlAggregate(accumulators.CountDistinct, BIGINT, 0),
     "SUM_DISTINCT": _numeric(_of_distinct(sum_), _of_distinct(accumulators.DecimalSum), _sum_type),
     "AVG_DISTINCT": _numeric(_of_distinct(average), _of_distinct(accumulators.DecimalAverage), DOUBLE),
     "COLLECT_LIST": _sequence(

@@ -11,7 +11,7 @@ converted nor computed keeps its signature, so the program refuses to run until 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from streamlog.streams.app import Streams
 from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import known_manifest, store_changes
 from streamlog.streams.deployment.manifest import MANIFEST, Manifest, read_recorded
+from streamlog.streams.deployment.old_forms import old_entries, with_decimals, without_lists
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.deployment.upgrade import RETRY_MS, Entries, read_changelog, upgrading
 from streamlog.streams.rows.records import ChangelogRecords
@@ -246,13 +247,10 @@ class _Step:
         def of_entry(key: bytes, data: bytes) -> bytes:
             if not isinstance(spec.windows, KeyWindows):
                 return of_state(key if spec.windows is None else split_key(key)[0], data)
-            if ENTRY_MARK in key:
-                return b"[%b]" % of_state(key.partition(ENTRY_MARK)[0], data[1:-1])
-            sessions = msgspec.json.decode(data, type=list[list[msgspec.Raw]])  # one list for each key
-            return msgspec.json.encode(
-                [[*times, msgspec.Raw(of_state(key, bytes(state)))] for *times, state in sessions]
-            )
+            return b"[%b]" % (data[1:-1] and of_state(key.partition(ENTRY_MARK)[0], data[1:-1]))
 
+        if isinstance(spec.windows, KeyWindows):
+            contents = {number: _live(without_lists(entries)) for number, entries in contents.items()}
         return {
             number: {
                 key: (data if key.startswith(MEMBER_MARK) or not data else of_entry(key, data), time)
@@ -263,7 +261,12 @@ class _Step:
 
     def _waiting_partials(self, name: str, topic: str) -> list[tuple[str, int, ChangelogRecords]]:
         """Return the unprocessed records of an aggregation's repartition topic in their current form."""
-        codec, convert = PartialCodec(self._program.aggregates[name]), self._converters[name].converted
+        aggregates = self._program.aggregates[name]
+        codec = PartialCodec(aggregates)
+
+        def convert(key: bytes, partial: AggregateState) -> AggregateState:
+            return with_decimals(aggregates, self._converters[name].converted(key, partial))
+
         earlier = self._manifest.partials.get(self._cluster.topic(topic).topic_id, [])
         batches = []
         fields = ("key", "value", "timestamp")
@@ -272,7 +275,7 @@ class _Step:
             for key, data, offset in zip(part.keys or (), part.values or (), part.offsets, strict=True):
                 starts, added, removed, record = msgspec.msgpack.decode(data or b"")
                 edits = [each.rearrangement for each in earlier if offset < each.ends[part.partition]]
-                sides = [codec.unpacked(side, edits) for side in (added, removed)]
+                sides = [codec.unpacked(side, list(filter(None, edits))) for side in (added, removed)]
                 sides = [None if side is None else codec.packed(convert(key or b"", side)) for side in sides]
                 values.append(msgspec.msgpack.encode((starts, *sides, record)))
             keys: list[Any] = list(part.keys or ())
@@ -297,7 +300,11 @@ class _Step:
             steps = _from_stored_rows(program, self._parts.tables)
             for node in (node for node in program.topology.nodes if node in steps):
                 if node.store is not None and node.store.name in self._roots:
-                    _fill(app, node, self._parts.partitions[node.store.name], new[node.store.name])
+                    name = node.store.name
+                    rows = {
+                        number: _in_current_form(program, name, some) for number, some in new[name].items()
+                    }
+                    _fill(app, node, self._parts.partitions[name], rows)
                 app.program.topology.add(node)
             app.program.outputs.update(program.outputs)
             app.run(stop_at_end=True)
@@ -360,6 +367,21 @@ def _fill(app: Streams, root: Node, partitions: int, contents: Contents) -> None
     source = app.stream(topic, key="bytes", value="bytes").node
     decoder = app.program.add(Node("decode", [source], lambda _: decode, asks=[VALUES]))
     root.parents, root.open = (decoder,), kept(decoder, spec, root.kind, False).open
+
+
+def _in_current_form(program: RunnableProgram, name: str, entries: Entries) -> Entries:
+    """Return the entries of a store as the application will have them once it has started."""
+    if (collector := old_entries(program, name)) is None:
+        return entries
+    collector.add(
+        list(entries), [data for data, _ in entries.values()], [time for _, time in entries.values()]
+    )
+    keys, values, times, _ = collector.converted()
+    return _live(entries | dict(zip(cast(list[bytes], keys), zip(values, times, strict=True), strict=True)))
+
+
+def _live(entries: Entries) -> Entries:
+    return {key: entry for key, entry in entries.items() if entry[0] is not None}
 
 
 def _contents(cluster: Cluster, topic: str) -> Contents:

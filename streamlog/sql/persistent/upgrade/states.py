@@ -5,6 +5,7 @@
     a grouping value is read from the key  ["/cart",2]        2
     a duration is ordered by its length    ["PT9S",1]         ["p50000009 str PT9S",1]
     a sum with a literal is exact          [11.25,1]          ["11.25",1]
+    distinct decimals are numbers          [["7.50"],1]       the same with a Decimal
 
 The aggregates of a query keep their names, so the recorded signature shows where each part of a state was.
 """
@@ -60,13 +61,18 @@ class StateConverter:
             for name, call in zip(names, self._groups.calls, strict=False)
             if (convert := _comparable(call.arguments, self._parts[name].holds == 2))
         }
-        self._exact = [
-            name
+        self._numbers = {
+            name: _without_floats if isinstance(self._parts[name], TypedAggregate) else _as_decimals
             for name, call in zip(names, self._groups.calls, strict=False)
-            if call.about.name in ("SUM", "AVG") and isinstance(self._parts[name], TypedAggregate)
-        ]
-        """The sums of decimals, which were floats if they had a literal."""
-        self.may_change_values = bool(self._exact)
+            if (call.about.name in ("SUM", "AVG") and isinstance(self._parts[name], TypedAggregate))
+            or (
+                call.about.name == "COUNT_DISTINCT"
+                and call.types[0].name == "DECIMAL"
+                and not aggregates.is_table
+            )
+        }
+        """The aggregates of decimals whose states can have them in another form."""
+        self.may_change_values = bool(self._numbers)
         self.is_possible = not self._replaced and not (aggregates.is_table and self._forms)
 
     def converted(self, key: bytes, state: AggregateState) -> AggregateState:
@@ -77,8 +83,8 @@ class StateConverter:
                 parts[name] = convert(parts[name])
                 if self._parts[name].holds == 2:  # such as TOPK, whose values are sorted
                     parts[name] = self._parts[name].gather(parts[name])
-        for name in self._exact:
-            parts[name] = _without_floats(parts[name])
+        for name, convert in self._numbers.items():
+            parts[name] = convert(parts[name])
         return self._state(parts)
 
     def emptied(self, key: bytes, state: AggregateState) -> AggregateState:
@@ -107,6 +113,13 @@ def _without_floats(state: AggregateState) -> AggregateState:
     if isinstance(state, (list, tuple)):
         return list(map(_without_floats, state))
     return repr(state) if isinstance(state, float) else state
+
+
+def _as_decimals(state: AggregateState) -> AggregateState:
+    """Convert the strings in a list of distinct values, which `streams` will turn into a count."""
+    if not isinstance(state, (list, tuple)):
+        return state
+    return [forms.decimal_of(value) if isinstance(value, str) else value for value in state]
 
 
 def _comparable(arguments: Sequence[syntax.Expression], is_list: bool) -> Callable[[Any], Any] | None:
