@@ -8,8 +8,8 @@
     0.4.0          distinct             the expiry minus the deadline in binary, with spaces for 0 and tabs for 1
 
 `upgrade.upgrade_forms` appends the converted entries to a changelog when an application starts. Until then, a replica
-converts them in memory. The old records stay in the changelog until they are compacted, so stores skip keys that are
-not theirs.
+converts them in memory. The old records stay in the changelog until they are compacted, so a store skips keys of
+other forms.
 """
 
 from __future__ import annotations

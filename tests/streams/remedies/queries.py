@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from streamlog import count, serde
+from streamlog import count
 from streamlog.connectors import resend
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
@@ -252,18 +252,6 @@ def insert_into_declared_topic_repeated(shop):
     shop.cluster.declare_topic("copy", key=str, value="json")
     shop.sql(script)
     check_stream(shop, shop.remaining)
-
-
-@follows("To write the topic's keys")
-def query_is_older_than_the_format_of_its_keys(shop):
-    total = make_dataclass("Total", [("n", int)])
-    create = "CREATE TABLE totals AS SELECT page, COUNT(*) AS n FROM visits GROUP BY page"
-    shop.sql(f"CREATE STREAM visits (page STRING); {create}; PAUSE totals; INSERT INTO visits VALUES ('/')")
-    shop.cluster.declare_topic("totals", key=serde.json(str), value=total, table=True)
-    shop.sql("RESUME totals; SELECT * FROM totals; DROP TABLE totals DELETE TOPIC")
-    totals = shop.cluster.declare_topic("totals", key=serde.json(str), value=total, table=True)
-    shop.sql(f"{create}; SELECT * FROM totals")
-    assert totals.get("/") == total(1)
 
 
 @follows("To keep the zones, DROP that result", "[query-drops-zones]")

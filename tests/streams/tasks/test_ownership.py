@@ -142,7 +142,7 @@ def results(program, function, has_branch, partitions=PARTITIONS):
         names = {"users", "kept", "seen"}.intersection(app.program.topology.stores)
         stores = {name: dict(driver.store(name).items()) for name in names}
         return (
-            [] if result is None else driver.read("out"),
+            driver.read("out") if result is not None or program is STREAM_STEPS["to"] else [],
             driver.read("branch") if has_branch else [],
             stores,
         )
