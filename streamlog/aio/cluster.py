@@ -326,7 +326,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         """The effective cluster-wide options, keyed by their dotted Kafka names."""
         return self._blocking.config
 
-    async def alter_config(self, config: Mapping[str, Any], broker: int | None = None) -> None:
+    async def alter_config(self, config: Mapping[str, Any], broker: int = OMITTED) -> None:
         """Change cluster options while the cluster is open. The changes persist when it is reopened.
 
         Args:

@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.handles import OMITTED
+
 if TYPE_CHECKING:
     from streamlog.aio.waiting import Workers
     from streamlog.client import schema_registry
@@ -72,7 +74,7 @@ class SchemaRegistry:
         await self._workers.call(self._blocking.set_compatibility, level, subject)
 
     async def delete(
-        self, subject: str, version: int | str | None = None, *, permanent: bool = False
+        self, subject: str, version: int | str = OMITTED, *, permanent: bool = False
     ) -> list[int]:
         """Delete a subject or one of its versions, and return the deleted version numbers."""
         return await self._workers.call(partial(self._blocking.delete, subject, version, permanent=permanent))

@@ -94,6 +94,8 @@ _INVALID_COMMAND: Final = re.compile(
 
 PATHS: Final = ("DIR", "FILE", "COPY", "SOURCE", "TARGET")
 """The metavars of path arguments, in which a leading `~` expands to the user's home directory."""
+NAMES: Final = ("TOPIC", "GROUP", "QUEUE", "JOB", "SUBJECT", "VERSION", "STORE", "NAME", "ID")
+"""The metavars of names. Like a path, a name cannot be empty: an unset shell variable must not select everything."""
 
 Commands = Any  # the private type that argparse's `add_subparsers()` returns
 Run = Callable[[argparse.Namespace, "Terminal"], int]
@@ -121,7 +123,9 @@ class Parser(argparse.ArgumentParser):
             return super().parse_known_args(args, namespace)
         for action in self._actions:
             if action.metavar in PATHS and action.type is None:
-                action.type = os.path.expanduser  # shells do not expand the ~ in --dir=~/logs
+                action.type = _path
+            elif action.metavar in NAMES and action.type is None:
+                action.type = _name
         self._given = args or ()
         if any(action.nargs in ("*", "+") for action in self._get_positional_actions()):
             self._intermixed = True
@@ -168,6 +172,16 @@ class Parser(argparse.ArgumentParser):
             unknown = [word for word in given if word.partition("=")[0] not in self._option_string_actions]
             text = self._unknown_message(unknown) if unknown else text
         raise UsageError(f"{text}{'' if text.endswith('?') else '.'} See `{self.prog} --help` for usage")
+
+
+def _name(text: str) -> str:
+    if not text:
+        raise argparse.ArgumentTypeError("cannot be empty")
+    return text
+
+
+def _path(text: str) -> str:
+    return os.path.expanduser(_name(text))  # shells do not expand the ~ in --dir=~/logs
 
 
 class VersionAction(argparse.Action):

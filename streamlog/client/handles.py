@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias
 
 from typing_extensions import Never, TypeVar
 
+from streamlog.errors.schemas import as_mistake
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import K_co, V_co
 
 if TYPE_CHECKING:
@@ -42,6 +44,15 @@ class _Omitted:
 
 OMITTED: Final[Any] = _Omitted()
 """The default of an argument whose omission selects everything. None may be a missing value, and must not do that."""
+
+
+def selection(option: str, value: T) -> T | None:
+    """Return an argument that selects what a call reads or changes, or None if it is `OMITTED`. Reject None itself."""
+    if value is None:
+        raise as_mistake(
+            invalid_argument(option, value, "a value; to select all, omit the argument", allowed="not None")
+        )
+    return None if value is OMITTED else value
 
 
 class Formats(NamedTuple):

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
+from streamlog.client.handles import OMITTED
+
 if TYPE_CHECKING:
     from streamlog.record import Record
     from streamlog.runtime.http_server import HttpServer
@@ -240,7 +242,7 @@ class SchemaRegistry(Protocol):
             SchemaRegistryError: The level is invalid.
         """
 
-    def delete(self, subject: str, version: int | str | None = None, *, permanent: bool = False) -> list[int]:
+    def delete(self, subject: str, version: int | str = OMITTED, *, permanent: bool = False) -> list[int]:
         """Delete a subject or one of its versions.
 
         After a soft deletion, records that were written with the schema remain readable.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.handles import OMITTED, selection
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.errors import AuthorizationError
@@ -96,8 +97,11 @@ class EmbeddedRegistry(Registry):
         name = None if subject is None else checked_subject(subject)
         self.log.change(lambda state: rules.set_level(state, name, checked))
 
-    def delete(self, subject: str, version: int | str | None = None, *, permanent: bool = False) -> list[int]:
-        name, number = checked_subject(subject), None if version is None else checked_version(version)
+    def delete(self, subject: str, version: int | str = OMITTED, *, permanent: bool = False) -> list[int]:
+        name, number = (
+            checked_subject(subject),
+            None if selection("version", version) is None else checked_version(version),
+        )
         return self.log.change(lambda state: rules.delete(state, name, number, permanent))
 
     def listen(

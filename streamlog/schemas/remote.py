@@ -19,6 +19,7 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.handles import OMITTED, selection
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema, SchemaReference
 from streamlog.errors import UnsupportedOperationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
@@ -292,12 +293,12 @@ class RemoteRegistry(Registry):
         path = ("subjects", self._qualified(subject), "versions")
         return sorted(self._request("GET", *path, result=list[int], query={"deleted": deleted}))
 
-    def delete(self, subject: str, version: int | str | None = None, *, permanent: bool = False) -> list[int]:
+    def delete(self, subject: str, version: int | str = OMITTED, *, permanent: bool = False) -> list[int]:
         # A second request would delete the next "latest", or report that there is nothing to delete.
         path = (
             "subjects",
             self._qualified(subject),
-            *(() if version is None else ("versions", *_version_path(version))),
+            *(() if selection("version", version) is None else ("versions", *_version_path(version))),
         )
         found = self._request(
             "DELETE", *path, result=list[int] | int, query={"permanent": permanent}, is_idempotent=False

@@ -10,7 +10,7 @@ from streamlog.backends.connecting import connect_or_join, deferred_directory
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
-from streamlog.client.handles import Handle, name_of
+from streamlog.client.handles import OMITTED, Handle, name_of, selection
 from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
@@ -507,9 +507,7 @@ class Streams(SuggestsNames):
 
         accept_finding(self.program, name, was)
 
-    def reset(
-        self, store: str | None = None, *, publish: bool = False, include_late: bool | None = None
-    ) -> None:
+    def reset(self, store: str = OMITTED, *, publish: bool = False, include_late: bool | None = None) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
         After a full reset, the next run reads the inputs from the beginning and writes all output again.
@@ -531,10 +529,11 @@ class Streams(SuggestsNames):
         """
         from streamlog.streams.running.reset import check_include_late, reset, warn_of_loss
 
-        check_include_late(store, include_late)
-        if store is None:
+        chosen = selection("store", store)
+        check_include_late(chosen, include_late)
+        if chosen is None:
             warn_of_loss(self.program)
-        reset(self.program, store, publish, include_late)
+        reset(self.program, chosen, publish, include_late)
 
     def describe(self) -> Description:
         """Describe the application's steps, stores and repartition topics.

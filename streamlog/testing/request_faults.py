@@ -35,7 +35,7 @@ from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
 from streamlog.client.consuming.offsets import checked_count
-from streamlog.client.handles import Handle, name_of
+from streamlog.client.handles import OMITTED, Handle, name_of, selection
 from streamlog.client.services.internals import backend_of, blocking_of
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
@@ -313,7 +313,7 @@ class Faults:
         cluster = self._cluster_of(group)
         remove_members(cluster, group, [find_member(cluster, group, member)])
 
-    def expire_session(self, group: str, member: GroupMember | str | None = None) -> None:
+    def expire_session(self, group: str, member: GroupMember | str = OMITTED) -> None:
         """End sessions without waiting for their timeout, for example after the test has killed a consumer.
 
         As in Kafka, a member cannot distinguish this from being expelled.
@@ -325,7 +325,7 @@ class Faults:
         Raises:
             UnknownMemberIdError: The group has no members, or `member` does not identify exactly one.
         """
-        if member is None:
+        if selection("member", member) is None:
             cluster = self._cluster_of(group)
             remove_members(cluster, group, all_members(cluster, group))
         else:

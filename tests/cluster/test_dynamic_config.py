@@ -12,6 +12,7 @@ import streamlog
 from streamlog import Cluster
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.requests.api import AlterBrokerConfig
+from streamlog.client.handles import OMITTED
 from streamlog.cluster.dynamic_config import CONTROLLER_OPTIONS, DYNAMIC_OPTIONS, effective
 from streamlog.config import ClusterConfig
 from streamlog.errors import BrokerIdNotRegisteredError, ConfigError, NotEnoughReplicasError
@@ -45,17 +46,17 @@ def test_precedence_is_per_broker_then_cluster_wide_then_static_then_default() -
 @pytest.mark.parametrize(
     ("changes", "broker", "message"),
     [
-        ({"flush.ms": 7}, None, "reopen it with"),
-        ({"max_readers": None}, None, "reopen it with"),
-        ({"log.retention.msec": 7}, None, "did you mean"),
-        ({"log.retention.ms": -7}, None, "invalid value -7 .*: expected"),
-        ({"replica.fetch.wait.max.ms": 40_000}, None, "replica.lag.time.max.ms"),
+        ({"flush.ms": 7}, OMITTED, "reopen it with"),
+        ({"max_readers": None}, OMITTED, "reopen it with"),
+        ({"log.retention.msec": 7}, OMITTED, "did you mean"),
+        ({"log.retention.ms": -7}, OMITTED, "invalid value -7 .*: expected"),
+        ({"replica.fetch.wait.max.ms": 40_000}, OMITTED, "replica.lag.time.max.ms"),
         ({"min.insync.replicas": 2}, 1, "cannot be set per broker"),
-        (["log.retention.ms"], None, "a mapping"),
+        (["log.retention.ms"], OMITTED, "a mapping"),
     ],
 )
 def test_invalid_change_raises_and_leaves_the_config_unchanged(
-    cluster: Cluster, changes: Any, broker: int | None, message: str
+    cluster: Cluster, changes: Any, broker: int, message: str
 ) -> None:
     before = cluster.config
     with pytest.raises(ConfigError, match=message):

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 import streamlog
+from streamlog.client.handles import OMITTED
 from streamlog.errors import ConfigError
 from tests.spec.replicas import Replicas, replicated
 
@@ -123,8 +124,8 @@ def test_num_replica_fetchers_sets_the_threads_per_source_broker(seed: int) -> N
 
 
 @SEEDS
-@pytest.mark.parametrize("broker", [None, 1])
-def test_num_replica_fetchers_can_change_while_records_are_written(seed: int, broker: int | None) -> None:
+@pytest.mark.parametrize("broker", [OMITTED, 1], ids=["all", "one"])
+def test_num_replica_fetchers_can_change_while_records_are_written(seed: int, broker: int) -> None:
     """An increase or decrease applies immediately, and no record is lost or copied twice."""
     with replicated(seed) as replicas:
         cluster = replicas.cluster

@@ -12,6 +12,7 @@ from streamlog.cli.failures import FAILED, UsageError
 from streamlog.cli.opening import reading, writing
 from streamlog.cli.records.schema_input import TYPES, read_schema
 from streamlog.cli.terminal import Terminal
+from streamlog.client.handles import OMITTED
 
 REGISTER: Final = """\
 Prints the id and version. Registering a schema that the subject already has changes nothing.
@@ -207,7 +208,9 @@ def run_compatibility(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with writing(arguments) as cluster:
-        versions = cluster.schemas.delete(arguments.subject, arguments.version, permanent=arguments.permanent)
+        versions = cluster.schemas.delete(
+            arguments.subject, arguments.version or OMITTED, permanent=arguments.permanent
+        )
     if terminal.json:
         terminal.document(
             {"subject": arguments.subject, "versions": versions, "permanent": arguments.permanent}

@@ -14,6 +14,7 @@ from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.interrupts import WAIT_MS_MAX
 from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal
+from streamlog.client.handles import OMITTED
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadedRuntime, platform
 
@@ -293,7 +294,7 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
         for app in found:
-            app.reset(arguments.store, publish=arguments.publish)
+            app.reset(arguments.store or OMITTED, publish=arguments.publish)
             if not arguments.store:
                 terminal.note(f"{app.name}: reset")
             elif has_replayable_input(app.program):

@@ -24,12 +24,14 @@ from streamlog.client.cluster.sql import SqlMixin
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
+    OMITTED,
     Formats,
     Handle,
     TopicList,
     formats_of,
     listed,
     name_of,
+    selection,
 )
 from streamlog.client.services.cluster_clients import ClusterClients, processing_producer
 from streamlog.client.services.topic_options import topic_overrides
@@ -155,8 +157,8 @@ class Cluster(
 
     def elect_leaders(
         self,
-        topic: str | Handle | None = None,
-        partitions: Iterable[int] | None = None,
+        topic: str | Handle = OMITTED,
+        partitions: Iterable[int] = OMITTED,
         election: str = "preferred",
     ) -> None:
         """Trigger a leader election (KIP-460).
@@ -176,9 +178,11 @@ class Cluster(
             EligibleLeadersNotAvailableError: No replica can become the leader.
         """
         self._check_open()
-        self._admin.elect_leaders(name_of(topic), partitions, election)
+        self._admin.elect_leaders(
+            name_of(selection("topic", topic)), selection("partitions", partitions), election
+        )
 
-    def alter_config(self, config: Mapping[str, Any], broker: int | None = None) -> None:
+    def alter_config(self, config: Mapping[str, Any], broker: int = OMITTED) -> None:
         """Change broker options while the cluster is open, like Kafka's IncrementalAlterConfigs (KIP-226).
 
         The changes are stored and still apply after the cluster is reopened. If an error is raised, nothing
@@ -193,7 +197,7 @@ class Cluster(
             BrokerIdNotRegisteredError: The broker does not exist.
         """
         self._check_open()
-        self._admin.alter_config(config, broker)
+        self._admin.alter_config(config, selection("broker", broker))
         if not {"min.insync.replicas", "min_insync_replicas"}.isdisjoint(config):
             for name in self.topics:
                 check_min_isr(self._backend, name, {})

@@ -84,7 +84,7 @@ class Blocks:
         known = self._known
         first = offsets.start // BLOCK_OFFSETS
         growing = self._stable.stop // BLOCK_OFFSETS
-        found = []
+        found: list[tuple[int, range]] = []
         is_enough = False
         for block in range((offsets.stop - 1) // BLOCK_OFFSETS, first - 1, -1):
             if block not in known and block != growing:

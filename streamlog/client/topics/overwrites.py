@@ -138,6 +138,8 @@ class Overwrites:
 
     def overwritten_key(self, parts: list[PartitionChanges]) -> bytes | None:
         """Return the key of a change that has a rival, if any. An open transaction's record may yet be aborted."""
+        rivals = Rivals()
+        progress: Progress = {}
 
         def is_decided() -> bool:
             nonlocal rivals
@@ -146,8 +148,6 @@ class Overwrites:
 
         if parts and self.has_moved(parts):
             return parts[0].changes[0].read.key
-        rivals = Rivals()
-        progress: Progress = {}
         runtime = runtime_of(self._cluster)
         # Two transactions can wait for each other. With different limits, one of them still commits.
         wait_until(runtime, is_decided, WAIT_MS // 2 + runtime.random.getrandbits(9))

@@ -8,7 +8,7 @@ from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster_core import check_open, component_of, runtime_of
-from streamlog.client.handles import OMITTED
+from streamlog.client.handles import OMITTED, selection
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
@@ -351,9 +351,7 @@ def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: st
 
 def check_selection(key: object, follow: object, until: object) -> None:
     """Raise ConfigError for the invalid arguments of `Topic.read` that can be recognized without blocking."""
-    if key is None:
-        expected = "a key; to read the records of all keys, omit the argument"
-        raise as_mistake(invalid_argument("key", key, expected, allowed="a key", call="read"))
+    selection("key", key)
     if not isinstance(follow, bool):
         raise invalid_argument("follow", follow, "True or False")
     if follow and until is not None:

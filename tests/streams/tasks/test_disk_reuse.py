@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 import streamlog
+from streamlog.client.handles import OMITTED
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.streams import Streams, col, count_distinct, session, sliding, tumbling
@@ -141,7 +142,7 @@ def test_recreated_changelog_with_the_same_offsets(cluster, tmp_path, reused):
     assert add(cluster, 2) == 3 and not reused
 
 
-@pytest.mark.parametrize("store", [None, "n"])
+@pytest.mark.parametrize("store", [OMITTED, "n"], ids=["all", "n"])
 def test_reset_deletes_the_files(cluster, tmp_path, store):
     add(cluster, 1)
     assert disk_files(tmp_path)
