@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 import streamlog
-from streamlog import aio, connectors
+from streamlog import Streams, aio, connectors
 from streamlog.cli import main
 from streamlog.client import read_ends
 from streamlog.client.consuming.engine import ConsumerEngine
@@ -18,6 +18,7 @@ from streamlog.client.reading.indexed_keys import IndexedKeys
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.connectors.running import sink_connector
+from streamlog.streams.running import main_loop
 from tests.laws.cells import cells
 from tests.support.open_transactions import OtherTransaction
 from tests.support.sharing import open_guest
@@ -177,6 +178,16 @@ def sink(cluster):
     return versions(records)
 
 
+def application(cluster):
+    copy = cluster.declare_topic("copy", key=str, value=Row, partitions=2)
+    app = Streams(cluster, "copy")
+    app.stream(declare(cluster)).to(copy)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(main_loop, "FINISH_MS_MAX", 0)
+        app.run(stop_at_end=True)
+    return versions(copy.read())
+
+
 def mirror(cluster):
     with streamlog.open("mirrored", sync="off") as target:
         streamlog.mirror(cluster, target, ["rows"])
@@ -233,6 +244,7 @@ READERS = {
     "polled": polled,
     "group": group,
     "sink": sink,
+    "application": application,
     "mirror": mirror,
     "backup": backup,
     "consume": consume,
@@ -244,7 +256,7 @@ INDEXES = {"plain": False, "indexed": True}
 
 def exists(reader, mode, backend, **names):
     if mode == "read_only":
-        return backend == "owner" and reader not in ("group", "sink")
+        return backend == "owner" and reader not in ("group", "sink", "application")
     return reader not in ("aio_read", "consume") and (backend, reader) != ("kafka", "backup")
 
 

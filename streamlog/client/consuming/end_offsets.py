@@ -5,6 +5,7 @@ An end moves only if compaction passes it, by the rule of `read_ends`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -70,11 +71,25 @@ class EndOffsets:
             if assigned.position == UNKNOWN_OFFSET and not offsets.resolve(assigned):
                 return True  # by_duration: no existing record is recent enough
             has_arrived = assigned.position >= assigned.end_offset and not assigned.is_in_doubt
-            return assigned.paused or (has_arrived and self.moved_end(assigned) is None)
+            return assigned.paused or (has_arrived and self._moved_end(assigned) is None)
         except (StreamlogTimeoutError, *UNAVAILABLE_ERRORS):
             return False  # the next poll reports any error
 
-    def moved_end(self, assigned: AssignedPartition) -> int | None:
+    def stop_at(self, ends: Mapping[TopicPartition, int]) -> bool:
+        """Give ends to a consumer without `stop_at_end`, unless it has them. Return whether all are reached."""
+        partitions = [assigned for tp, assigned in self._engine.assigned.items() if tp in ends]
+        for assigned in partitions:
+            if assigned.end_offset is None:
+                assigned.end_offset = ends[assigned.tp]
+        try:
+            return all(
+                assigned.position >= (assigned.end_offset or 0) and self._moved_end(assigned) is None
+                for assigned in partitions
+            )
+        except TRANSIENT_ERRORS:
+            return False
+
+    def _moved_end(self, assigned: AssignedPartition) -> int | None:
         """Return the new end of a partition that has been read to its end, or None if the read is complete."""
         engine = self._engine
         read_end = assigned.read_end
@@ -84,9 +99,8 @@ class EndOffsets:
         rest = read_end.rest(engine.cluster, assigned.partition, position, engine.config.isolation_level)
         if rest is None:
             return None
-        if assigned.end_offset is not None:
-            assigned.end_offset = rest.end_offset
-            self._first[assigned.tp] = assigned.partition.topic_id, rest.end_offset
+        assigned.end_offset = rest.end_offset
+        self._first[assigned.tp] = assigned.partition.topic_id, rest.end_offset
         engine.rewind(assigned, position if rest.records is None else rest.end_offset)
         assigned.read_end = read_end  # the seek has started a new read
         if rest.records:

@@ -29,7 +29,6 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
-from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.record_sizes import any_size
@@ -604,23 +603,14 @@ class _Finish:
         partitions = self._consumer.assignment
         if new := [tp for tp in partitions if tp not in self._ends]:
             self._ends |= self._consumer.end_offsets(new)
-        if not partitions or not all(map(self._has_reached, partitions)):
+        if not partitions or any(self._consumer.position(tp) < self._ends[tp] for tp in partitions):
             self._reached_ms = None
             return False
         if self._reached_ms is None:
             self._reached_ms = self._now_ms()
-        return self._now_ms() - self._reached_ms >= FINISH_MS_MAX
-
-    def _has_reached(self, tp: TopicPartition) -> bool:
-        if self._consumer.position(tp) < self._ends[tp]:
+        if self._now_ms() - self._reached_ms < FINISH_MS_MAX:
             return False
-        engine = engine_of(self._consumer)
-        try:
-            moved_end = engine.ends.moved_end(engine.assigned[tp])
-        except TRANSIENT_ERRORS:
-            return False
-        self._ends[tp] = moved_end or self._ends[tp]
-        return moved_end is None
+        return engine_of(self._consumer).ends.stop_at({tp: self._consumer.position(tp) for tp in partitions})
 
 
 _partition_of: Final = attrgetter("topic", "partition")

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
@@ -51,7 +52,10 @@ class SinkHistory:
                 consumer.assign([tp])
                 if end and consumer.beginning_offsets([tp])[tp]:
                     yield None
-                yield from map(self._prepare, self._read(consumer, tp, end))
+                if only_written:
+                    yield from map(self._prepare, self._read(consumer, tp, end))
+                while not (only_written or engine_of(consumer).ends.stop_at({tp: end})):
+                    yield self._prepare(self._poll(consumer))
 
     def check_start(self, has_position: Callable[[TopicPartition], object]) -> None:
         """Warn of each topic that is new to the sink, and whose first records have been deleted."""
@@ -96,10 +100,12 @@ class SinkHistory:
 
     def _read(self, consumer: Consumer, tp: TopicPartition, end: int) -> Iterator[list[Record]]:
         while consumer.position(tp) < end:
-            if self._connector.is_stopping:
-                raise IllegalStateError(f"connector {self._connector.name!r} was stopped")
-            polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
-            yield [record for record in polled if record.offset < end]
+            yield [record for record in self._poll(consumer) if record.offset < end]
+
+    def _poll(self, consumer: Consumer) -> list[Record]:
+        if self._connector.is_stopping:
+            raise IllegalStateError(f"connector {self._connector.name!r} was stopped")
+        return consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
 
     def _consumer(self) -> Consumer:
         return self._cluster.consumer(isolation_level="read_committed", auto_offset_reset="earliest")

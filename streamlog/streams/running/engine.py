@@ -379,6 +379,10 @@ class Engine:
         """The partitions that this process reads."""
         return list(self._reader.buffers)
 
+    @property
+    def reader(self) -> InputReader:
+        return self._reader
+
     def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether this process has processed its partitions up to `ends`, and its repartition topics."""
         reader = self._reader

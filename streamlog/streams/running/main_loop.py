@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.active_runs import ActiveRun
@@ -23,12 +23,15 @@ from streamlog.streams.running.run_state import close_engine, open_engine
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from streamlog.record import TopicPartition
     from streamlog.streams.running.runnable import RunnableProgram
 
 
 _RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
 PAUSE_MS: Final = 50
 JOIN_PAUSE_MS: Final = 2
+FINISH_MS_MAX: Final = 1_000
+"""The time after the ends that its inputs had at which a finite run stops accepting new records."""
 
 
 @contextmanager
@@ -73,14 +76,16 @@ def _run_until_stopped(engine: Engine) -> None:
 def _run_to_end(engine: Engine) -> None:
     ends, program = engine.ends(), engine.program
     engine.expect_no_more_input()
+    finish = _Finish(engine, ends)
     while not engine.stopping:
         if step(engine, 0.0):
+            finish.limit_input()
             continue
         if ends and engine.is_caught_up(ends):
             # The others' last commits can advance a watermark here, which takes another batch.
             # That step can also receive partitions, whose records have not been fetched yet.
             is_idle = engine.are_others_caught_up(ends) and not step(engine, 0.0)
-            if is_idle and engine.is_caught_up(ends):
+            if is_idle and engine.is_caught_up(ends) and engine.reader.stop_at(finish.ends or ends):
                 break
             engine.pause(PAUSE_MS)
         elif ends and not engine.assignment:
@@ -88,6 +93,29 @@ def _run_to_end(engine: Engine) -> None:
     engine.commit_positions()
     if program.run.profile is not None:
         program.run.profile.set_reached_end(not (engine.stopping and engine.lag(ends)))
+
+
+class _Finish:
+    """Ends a finite run whose input never pauses, soon after it has read what there was."""
+
+    def __init__(self, engine: Engine, first_ends: dict[TopicPartition, int]) -> None:
+        self._engine = engine
+        self._first_ends = first_ends
+        self._has_cycle = not set(engine.program.outputs).isdisjoint(tp.topic for tp in first_ends)
+        self._due_ms: int | None = None
+        self.ends: dict[TopicPartition, int] = {}
+        """The ends of all inputs at one time, so that no partition is cut off before the records of another."""
+
+    def limit_input(self) -> None:
+        engine = self._engine
+        now_ms = engine.clock.monotonic_ms()
+        if self._due_ms is None:
+            if not self._has_cycle and engine.reader.has_read(self._first_ends):
+                self._due_ms = now_ms + FINISH_MS_MAX
+        elif now_ms >= self._due_ms:
+            with suppress(StreamlogError):  # the next step retries it, or reports a lasting error
+                self.ends = self.ends or engine.ends()
+                engine.reader.stop_at(self.ends)
 
 
 class _EngineRun(ActiveRun):

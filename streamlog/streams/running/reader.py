@@ -157,11 +157,23 @@ class InputReader:
         ends: dict[TopicPartition, int] = self.consumer.end_offsets(inputs) if inputs else {}
         if self._until is not None:
             ends = {tp: min(end, self._until.get(tp, 0)) for tp, end in ends.items()}
+        for tp, assigned in engine_of(self.consumer).assigned.items():
+            if assigned.end_offset is not None and tp in ends:
+                ends[tp] = assigned.end_offset
         if moves:
             if self._uncommitted is None:
                 self._uncommitted = self._cluster.consumer(isolation_level="read_uncommitted")
             ends |= self._uncommitted.end_offsets(moves)
         return ends
+
+    def stop_at(self, ends: Mapping[TopicPartition, int]) -> bool:
+        """Read the inputs only up to these offsets, or as far as compaction requires. Return whether that is done."""
+        return self._until is not None or engine_of(self.consumer).ends.stop_at(ends)
+
+    def has_read(self, ends: Mapping[TopicPartition, int]) -> bool:
+        """Return whether this process has partitions, and has read them up to these offsets. This never fails."""
+        assigned = engine_of(self.consumer).assigned
+        return bool(assigned) and all(own.position >= ends.get(tp, -1) for tp, own in assigned.items())
 
     def unread(self, ends: Mapping[TopicPartition, int]) -> set[TopicPartition]:
         """Return the assigned partitions that have not been read up to the given offsets."""
