@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, compress
 from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
@@ -128,6 +128,13 @@ def columns_of(records: Sequence[Record], fields: Fields) -> Columns:
         [record.value for record in records] if wants_values(fields) else None,
         [record.headers for record in records] if "headers" in fields or COPY_HEADERS in fields else None,
     )
+
+
+def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
+    """Return the records for which `mask` is true."""
+    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
+    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
+    return Columns(part.topic, part.partition, *selected)
 
 
 def joined(parts: Sequence[Columns]) -> Columns:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from itertools import filterfalse
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from streamlog.broker.partitions.reading import end_for, settled_view_of, view_of
+from streamlog.broker.partitions.reading import READ_UNCOMMITTED, end_for, settled_view_of, view_of
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.config import ConsumerConfig
 from streamlog.core.cluster.cluster_image import PartitionImage
@@ -23,11 +24,12 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.errors.wording import invalid_argument
+from streamlog.format.resent_headers import is_copy_for_group
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.reading import PartitionLog
-    from streamlog.client.backend import Backend
+    from streamlog.client.backend import Backend, LogBackend
 
 READ_BYTES_MAX = 8 * 1024 * 1024
 
@@ -214,7 +216,8 @@ class Partition(PartitionInfo):
             offset: The first offset to read. 0 always means the start of the log, even after retention has
                 deleted records.
             max_records: The maximum number of records to return.
-            isolation_level: With `"read_uncommitted"`, also return the records of open and aborted transactions.
+            isolation_level: With `"read_uncommitted"`, return every stored record: also those of open and aborted
+                transactions, and the dead letters that were resent for one group.
 
         Returns:
             The records, with keys and values as bytes. The list ends early at a corrupt batch.
@@ -243,7 +246,7 @@ class Partition(PartitionInfo):
                 if records:
                     break
                 raise
-            records += block
+            records += block if level == READ_UNCOMMITTED else filterfalse(is_copy_for_group, block)
             if next_offset <= offset or next_offset >= end_for(readable, level):
                 break
             offset = next_offset
@@ -251,14 +254,14 @@ class Partition(PartitionInfo):
 
     def _read_block(self, offset: int, isolation_level: str, bytes_max: int) -> tuple[list[Record], int]:
         """Return the records of one fetch and the offset after them."""
-        backend: Any = self._backend
+        backend = self._backend
         hosted: Any = self._hosted()
         if backend.kind == "kafka":
             _, batches = backend.leader_of(hosted).reader.read(hosted, offset, bytes_max, isolation_level)
             return (batches[0].found, batches[0].next_offset) if batches else ([], offset)
         from streamlog.client.consuming.assigned_partition import read_block
 
-        return read_block(backend, hosted, offset, isolation_level, bytes_max)
+        return read_block(cast("LogBackend", backend), hosted, offset, isolation_level, bytes_max)
 
     def replica_states(self) -> dict[int, ReplicaStatus]:
         """Describe each replica, including those on paused and stopped brokers.

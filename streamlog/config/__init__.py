@@ -295,6 +295,12 @@ class ProducerConfig(Role, frozen=True, kw_only=True):
         return config
 
 
+class DefaultValue(str):
+    """An option's default, which can be distinguished from the same string given by the user."""
+
+    __slots__ = ()
+
+
 class ConsumerConfig(Role, frozen=True, kw_only=True):
     """The options of a consumer, as passed to `Cluster.consumer` or `Cluster.consumer_group`.
 
@@ -340,8 +346,9 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
         OFFSET_RESET,
         "Where to start if there is no committed offset or it is out of range: at the start of the log, "
         'at its end, or a given duration ago. "none" raises an error. Kafka\'s default is "latest", which '
-        "would skip records that the program has just written.",
-    ] = "earliest"
+        "would skip records that the program has just written. Unless this option is given, a position past the "
+        "end raises an error.",
+    ] = DefaultValue("earliest")
     enable_auto_commit: Annotated[
         bool, Flag(), "Commit offsets automatically during `poll` and on `close`."
     ] = True

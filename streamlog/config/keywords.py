@@ -409,7 +409,7 @@ class MemberOptions(_IgnoredByClients, total=False):
     auto_offset_reset: Literal["earliest", "latest", "none"] | str
     """Where to start if there is no committed offset or it is out of range: at the start of the log, at its end, or a
     given duration ago. "none" raises an error. Kafka's default is "latest", which would skip records that the program
-    has just written."""
+    has just written. Unless this option is given, a position past the end raises an error."""
     enable_auto_commit: bool
     """Commit offsets automatically during `poll` and on `close`."""
     auto_commit_interval_ms: Duration

@@ -5,12 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from streamlog.record import Record
+    from streamlog.record import Headers, Record
 
 TIMESTAMP: Final = "__streamlog.resent.timestamp"
 GROUP: Final = "__streamlog.resent.group"
 FAILURE: Final = "__streamlog.resent.failure"
 TOPIC: Final = "__streamlog.resent.topic"
+
+
+def is_copy_for_other(topic: str, headers: Headers, group_id: str) -> bool:
+    """Return whether a record of a topic is a copy that only another group is to process."""
+    is_copy = bool(headers) and headers[-1] == (TOPIC, topic.encode())
+    return is_copy and dict(headers).get(GROUP) not in (None, group_id.encode())
 
 
 def is_copy_for_group(record: Record) -> bool:

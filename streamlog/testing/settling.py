@@ -31,7 +31,7 @@ from streamlog.broker.coordinators.read_history import Start
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET
-from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.consuming.consumer import engine_of, keep_resent_copies
 from streamlog.client.services.internals import backend_of, consumers_of, producers_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.cluster.cluster import BrokerCluster
@@ -698,6 +698,6 @@ def _has_records(cluster: Cluster, tp: TopicPartition, offset: int) -> bool:
         observing(),
         cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader,
     ):
-        reader.assign([tp])
+        keep_resent_copies(reader).assign([tp])
         reader.seek(tp, offset)
         return next(iter(reader), None) is not None

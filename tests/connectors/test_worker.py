@@ -345,7 +345,7 @@ def test_without_dead_letters_a_refused_record_stops_the_connector(cluster) -> N
         assert state(worker, "tolerant") == "FINISHED"
 
 
-def test_oversized_record_becomes_a_dead_letter_without_its_value(cluster) -> None:
+def test_letter_that_is_too_large_fails_the_source_until_it_fits(cluster) -> None:
     cluster.create_topic("t", config={"max.message.bytes": 1000})
     cluster.create_topic("letters", config={"max.message.bytes": 1500})
 
@@ -354,10 +354,15 @@ def test_oversized_record_becomes_a_dead_letter_without_its_value(cluster) -> No
 
     with connectors.Worker(cluster) as worker:
         worker.source("s", source, to="t", errors_deadletterqueue_topic_name="letters")
+        with pytest.raises(ConnectorError, match="alter_config"):
+            worker.run()
+    cluster.topic("letters").alter_config(max_message_bytes=5000)
+    with connectors.Worker(cluster) as worker:
+        worker.source("s", source, to="t", errors_deadletterqueue_topic_name="letters")
         worker.run()
     assert values(cluster, "t") == [b"1", b"3"]
     [letter] = cluster.topic("letters")[0].read()
-    assert letter.value is None and dict(letter.headers)["__connect.errors.stage"] == b"TASK_PRODUCE"
+    assert letter.value == b"x" * 2000 and dict(letter.headers)["__connect.errors.stage"] == b"TASK_PRODUCE"
 
 
 def test_pause_and_resume(cluster) -> None:

@@ -7,6 +7,7 @@ import pytest
 
 import streamlog
 from streamlog import aio
+from streamlog.client.groups.resent_copies import copy_headers
 from streamlog.streams import Streams
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 
@@ -71,6 +72,22 @@ def test_aborted_records_are_read_only_on_request(kind, tmp_path):
                 assert read(cluster) == [b"paid"], read
             for read in GROUPLESS:
                 assert read(cluster, isolation_level="read_uncommitted") == [b"aborted", b"paid"], read
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("level", ["read_committed", "read_uncommitted"])
+def test_resent_copy_reaches_only_its_group(kind, level, tmp_path):
+    with cluster_of_kind(kind, tmp_path / "c") as cluster:
+        cluster.declare_topic("orders", value=bytes, partitions=2)
+        with cluster.producer(transactional_id="resend") as producer, producer.transaction():
+            producer.send("orders", b"paid", partition=1)
+            producer.send("orders", b"copy", partition=1, headers=copy_headers("orders", "run", 0))
+        for read in (assigned, columns):
+            assert read(cluster, isolation_level=level) == [b"paid"], read
+            assert read(cluster, isolation_level=level, group_id=f"other {read.__name__}") == [b"paid"], read
+        assert partition_read(cluster) == [b"paid"]
+        assert columns(cluster, group_id="run", enable_auto_commit=False) == [b"paid", b"copy"]
+        assert run(cluster, isolation_level=level) == [b"paid", b"copy"]
 
 
 def test_asyncio_group_skips_aborted_records(tmp_path):

@@ -47,8 +47,8 @@ def test_plugin_lists_each_test_that_causes_a_warning(tmp_path, flags, outcome):
     ("before", "after", "is_printed"),
     [
         ([], [], True),
-        (["--ignore-warnings", "records-missed"], ["--ignore-warnings", "offset-past-end"], False),
-        ([], ["--ignore-warnings=offset-past-end,records-missed"], False),
+        (["--ignore-warnings", "records-missed"], ["--ignore-warnings", "failed-jobs-kept"], False),
+        ([], ["--ignore-warnings=failed-jobs-kept,records-missed"], False),
     ],
 )
 def test_command_prints_a_warning_unless_it_is_ignored(tmp_path, before, after, is_printed):

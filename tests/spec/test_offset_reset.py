@@ -253,7 +253,7 @@ def test_5_the_position_survives_pause(cluster: Cluster) -> None:
 
 def test_5_seek_past_the_end_triggers_a_reset_at_the_next_poll(cluster: Cluster) -> None:
     send(cluster, 10)
-    one = consumer(cluster)
+    one = consumer(cluster, auto_offset_reset="earliest")
     one.seek(TP, 5)
     assert one.position(TP) == 5
     assert [record.offset for record in one.poll(1)] == [0]

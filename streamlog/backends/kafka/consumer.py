@@ -43,6 +43,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.format.resent_headers import is_copy_for_other
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
@@ -390,8 +391,18 @@ class KafkaBackend:
             assigned.buffer, assigned.next_index = [], 0
         if offset > assigned.fetch_offset:
             assigned.read_end.has_gaps = True
-        assigned.buffer.append(record_of(message))
+        record = record_of(message)
         assigned.fetch_offset = offset + 1
+        group_id = self.engine.copies_for
+        if (
+            record.headers
+            and group_id is not None
+            and is_copy_for_other(record.topic, record.headers, group_id)
+        ):
+            if not assigned.buffered:
+                assigned.position = offset + 1
+            return False
+        assigned.buffer.append(record)
         self.engine.filled[assigned] = None
         return True
 
@@ -428,8 +439,8 @@ class KafkaBackend:
         error = out_of_range(assigned.partition, view, assigned.fetch_offset)
         try:
             self.engine.offsets.reset(assigned, error)
-        except OffsetOutOfRangeError:
-            self.faults[assigned] = error
+        except OffsetOutOfRangeError as raised:
+            self.faults[assigned] = raised
             return
         if assigned.position != UNKNOWN_OFFSET:
             self.seek(assigned, assigned.position)

@@ -271,7 +271,7 @@ class SharePool:
                 "%s is dropped without a dead letter, because Kafka will not deliver it again; increase "
                 "record_lock_duration_ms, and allow the group to write copies to the topic"
             )
-            self.log.error("dropped jobs", message, describe_job(held.job))
+            self.log.error("dropped jobs", message, describe_job(held.job), exc_info=None)
         self.finish(held, RELEASE)
 
     def delay(self, held: Held, delay_ms: int, *, may_shorten: bool) -> None:

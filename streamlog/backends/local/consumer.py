@@ -240,7 +240,9 @@ class LocalBackend:
                         return None
                     bytes_max = remaining_bytes
                 reader = self.reader_of(assigned)
-                more = assigned.fetch(reader, bytes_max, config.isolation_level, config.check_crcs, fields)
+                more = assigned.fetch(
+                    reader, bytes_max, config.isolation_level, config.check_crcs, fields, engine.copies_for
+                )
             except OffsetOutOfRangeError as error:
                 if assigned.replica is not assigned.partition:
                     # Only the leader knows whether the offset is out of range.
@@ -439,7 +441,7 @@ def _native_fetch(
         return None
     config = engine.config
     bytes_max = config.max_partition_fetch_bytes
-    level = config.isolation_level
+    level = "read_committed"  # leaves logs with transactions to Python, which also skips resent copies
     check_crcs = config.check_crcs
     arguments = watcher, Watcher, cluster, LogReader
     return partial(speedups.fetch_ready, *arguments, bytes_max, level, check_crcs, engine.filled)

@@ -28,7 +28,6 @@ from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
 from streamlog.cli.progress import ProgressBar
-from streamlog.cli.records.duplicates import PrintedDuplicates
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
 from streamlog.cli.records.offsets import END_HELP, HELP, Start, note_local_times, parse_end, parse_start
 from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
@@ -176,10 +175,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             if not terminal.is_terminal
             else ProgressBar() as progress,
         ):
-            duplicates = PrintedDuplicates(cluster, arguments.group, arguments.follow)
-            consumption = Consumption(
-                consumer, topics, output, duplicates, arguments, ends, interrupts, terminal
-            )
+            consumption = Consumption(consumer, topics, output, arguments, ends, interrupts, terminal)
             if not arguments.no_decode and arguments.format != "raw":
                 consumption.decode = _decoder(cluster, arguments.topics)
             if arguments.follow and not (arguments.group or arguments.partition):
@@ -300,12 +296,12 @@ def _ends(cluster: Cluster, arguments: argparse.Namespace) -> dict[TopicPartitio
 
 def _group_consumer(cluster: Cluster, arguments: argparse.Namespace) -> tuple[Any, int | None]:
     """Return a consumer that can join the group, and the group's lag (None with --follow)."""
-    reset = "latest" if arguments.start is not None and arguments.start.kind == "latest" else "earliest"
     shared = {
-        "auto_offset_reset": reset,
         "enable_auto_commit": False,
         "isolation_level": arguments.isolation_level,
     }
+    if arguments.start is not None:
+        shared["auto_offset_reset"] = arguments.start.kind
     group = cluster.consumer_group(arguments.group, arguments.topics, **shared)
     total = None if arguments.follow else sum(group.lag().values())
     options: dict[str, Any] = {"stop_at_end": not arguments.follow, "max_poll_records": POLL_RECORDS_MAX}
@@ -424,7 +420,6 @@ class Consumption:
         consumer: Any,
         topics: FollowedTopics,
         output: Output,
-        duplicates: PrintedDuplicates,
         arguments: argparse.Namespace,
         ends: dict[TopicPartition, int],
         interrupts: Interrupts,
@@ -435,7 +430,6 @@ class Consumption:
         self._topics = topics
         self._ends = ends
         self._output = output
-        self._duplicates = duplicates
         self._grouped = bool(arguments.group)
         if self._grouped:  # commit first, so that the next member does not repeat records
             consumer.subscribe(arguments.topics, on_revoked=lambda partitions: self._commit())
@@ -457,7 +451,6 @@ class Consumption:
             self._loop(advance)
         finally:
             self._commit()
-            self._duplicates.warn()
 
     def _loop(self, advance: Any) -> None:
         consumer, clock = self._consumer, self._clock
@@ -484,7 +477,6 @@ class Consumption:
                 self.records += len(records)
                 advance(len(records))
             self._note_written()
-            self._duplicates.count(records)
             if is_idle and self._timeout_ms is not None and now_ms - last_record_ms >= self._timeout_ms:
                 return
             if self._grouped and now_ms - self._committed_ms >= COMMIT_INTERVAL_MS:

@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence, Sized
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,6 +34,8 @@ from streamlog.broker.turns.watching import Watch
 from streamlog.client.read_ends import ReadEnd
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import CorruptRecordError, DeserializationError, OffsetOutOfRangeError
+from streamlog.format.batch_columnar import COPY_HEADERS
+from streamlog.format.resent_headers import TOPIC, is_copy_for_other
 from streamlog.record import Record, TopicPartition
 from streamlog.storage.records import read_records
 
@@ -58,6 +61,8 @@ CLOCK_RECORDS: Final = 20
 
 BATCH_RECORDS_MIN: Final = 8
 """Fewer records than this are deserialized faster one by one."""
+
+_headers_of: Final = attrgetter("headers")
 
 Deserializer = Callable[[Record], Any]
 """Returns the deserialized key or value of a record."""
@@ -195,10 +200,12 @@ class AssignedPartition:
         isolation_level: str,
         check_crcs: bool,
         fields: Fields | None = None,
+        group_id: str | None = None,
     ) -> bool:
         """Decode records from the fetch offset into the empty buffer. Return whether more may follow.
 
-        If `fields` is given, keep those columns for `take_columns` instead. On OffsetOutOfRangeError,
+        If `fields` is given, keep those columns for `take_columns` instead. If `group_id` is given, leave out the
+        resent copies for other groups. On OffsetOutOfRangeError,
         CorruptRecordError or NotLeaderOrFollowerError, the position is unchanged.
         """
         partition = self.replica
@@ -225,14 +232,23 @@ class AssignedPartition:
             stop = end
             if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
                 aborted, stop = aborted_in_read(partition, snapshot, offset, end, bytes_max)
+            if partition.producers is None:
+                group_id = None  # copies are written in transactions, and this log has never had one
             arguments = snapshot, partition.log_id, *self.tp, offset, stop, bytes_max, check_crcs, aborted
             records: Any
             if fields is None:
                 records, next_offset, size_bytes = read_records(*arguments)
+                if group_id is not None and any(map(_headers_of, records)):
+                    records = [
+                        own for own in records if not is_copy_for_other(own.topic, own.headers, group_id)
+                    ]
             else:
                 from streamlog.storage.columns import read_columns
 
-                records, next_offset, size_bytes = read_columns(*arguments, fields)
+                read = fields if group_id is None or "headers" in fields else fields | {COPY_HEADERS}
+                records, next_offset, size_bytes = read_columns(*arguments, read)
+                if group_id is not None and records and records.headers is not None:
+                    records = _without_copies(records, group_id, read == fields)
         except OffsetOutOfRangeError as error:
             meters.fetch_failed(error)
             raise
@@ -367,6 +383,18 @@ class AssignedPartition:
         self.paused = True
         self.buffer = self.buffer[self.next_index :]
         self.next_index = 0
+
+
+def _without_copies(columns: Columns, group_id: str, keeps_headers: bool) -> Columns:
+    """Return columns without the resent copies for other groups."""
+    from streamlog.columns import selected_records
+
+    every = columns.headers or ()
+    if any(headers[-1][0] == TOPIC for headers in filter(None, every)):
+        columns = selected_records(
+            columns, [not is_copy_for_other(columns.topic, own, group_id) for own in every]
+        )
+    return columns if keeps_headers else msgspec.structs.replace(columns, headers=None)
 
 
 def read_block(

@@ -125,7 +125,8 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
                 `wakeup()` is called. With `stop_at_end`, the call stops waiting once `at_end` is true.
 
         Raises:
-            OffsetOutOfRangeError: A position is outside the log and `auto_offset_reset` is `"none"`.
+            OffsetOutOfRangeError: A position is outside the log and `auto_offset_reset` is `"none"`, or is past
+                its end and `auto_offset_reset` was not given.
             NoOffsetForPartitionError: A partition has no committed offset and `auto_offset_reset` is
                 `"none"`.
             DeserializationError: A key or value cannot be deserialized. To skip the record, seek to the
@@ -375,7 +376,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """Set the offset of the next record to read from a partition.
 
         As in Kafka, the offset is checked against the log at the next poll. If it is out of range,
-        `auto_offset_reset` applies.
+        `auto_offset_reset` applies. Past the end, that poll raises an error unless the option was given.
 
         Args:
             partition: An assigned partition.
@@ -659,6 +660,12 @@ def consumer_handle(
     handle = object.__new__(type(consumer))
     vars(handle).update(vars(consumer), config=config, _lifeline=lifeline, _cluster_handle=cluster)
     return handle
+
+
+def keep_resent_copies(consumer: Consumer, group_id: str | None = None) -> Consumer:
+    """Make a new consumer deliver the resent copies that are meant for a group, or for any. Return it."""
+    consumer._engine.copies_for = group_id
+    return consumer
 
 
 def engine_of(consumer: Consumer) -> ConsumerEngine:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from streamlog.broker.partitions.reading import view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
 from streamlog.core.replica.leader_epochs import UNDEFINED
@@ -70,6 +71,9 @@ class EndOffsets:
                 assigned.end_offset = offsets.end_offset(assigned.partition)
             if assigned.position == UNKNOWN_OFFSET and not offsets.resolve(assigned):
                 return True  # by_duration: no existing record is recent enough
+            is_past = assigned.position > assigned.end_offset and not assigned.paused
+            if is_past and assigned.position > view_of(assigned.partition).log_end_offset:
+                return False  # the next poll raises an error or resets the position
             has_arrived = assigned.position >= assigned.end_offset and not assigned.is_in_doubt
             return assigned.paused or (has_arrived and self._moved_end(assigned) is None)
         except (StreamlogTimeoutError, *UNAVAILABLE_ERRORS):

@@ -125,6 +125,8 @@ class ConsumerEngine:
 
         If False, the consumer raises an error instead.
         """
+        self.copies_for: str | None = config.group_id or ""
+        """The group whose resent copies are delivered, or None to deliver those of all groups."""
         self.backend = connect(self)
         self._on_close = on_close
         self.caller: int | None = None

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from streamlog import pitfalls
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.assigned_partition import AssignedPartition
@@ -81,11 +82,9 @@ class Gaps:
         if assigned.position < log_start_offset:
             self._report(assigned, assigned.position, log_start_offset, offset or log_start_offset)
         else:
-            message = (
-                f"offset {assigned.position} is past the end of {assigned.tp}, so "
-                f"auto_offset_reset={self._config.auto_offset_reset!r} applies"
-            )
-            pitfalls.warn("offset-past-end", self._subject_on(assigned), message)
+            message = "%s: offset %d is past the end of %s, so auto_offset_reset=%r applies"
+            details = self._subject, assigned.position, assigned.tp, self._config.auto_offset_reset
+            Logger("streamlog.consumer").log(WARNING, message, *details)
 
     def _report(self, assigned: AssignedPartition, position: int, log_start_offset: int, offset: int) -> None:
         key = assigned.tp, assigned.partition.topic_id

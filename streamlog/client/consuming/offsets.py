@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.handles import Handle
-from streamlog.config import ConsumerConfig
+from streamlog.config import ConsumerConfig, DefaultValue
 from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.replica.leader_epochs import UNDEFINED, EpochEntry, EpochHistory
 from streamlog.errors import (
@@ -199,9 +199,20 @@ class OffsetLookup:
         return None
 
     def reset(self, assigned: AssignedPartition, error: OffsetOutOfRangeError) -> None:
-        """Apply the reset policy to an out-of-range position, or raise `error` if the policy is "none"."""
-        if self._config.auto_offset_reset == "none":
+        """Apply the reset policy to an out-of-range position, or raise OffsetOutOfRangeError if there is none.
+
+        The default policy does not apply past the end, where it would deliver the whole partition again.
+        """
+        policy = self._config.auto_offset_reset
+        if policy == "none":
             raise error
+        if isinstance(policy, DefaultValue) and assigned.position >= (error.log_start_offset or 0):
+            reader = "this consumer" if self._config.group_id is None else f"group {self._config.group_id!r}"
+            raise OffsetOutOfRangeError(
+                f"{error}. The position of {reader} is past the end, for example after a restore; choose where to "
+                "resume with reset_offsets() or seek(), or pass auto_offset_reset",
+                **error.facts,
+            )
         offset = self.reset_offset(assigned.partition)
         if self._gaps is not None:
             self._gaps.on_reset(assigned, error.log_start_offset or 0, offset)

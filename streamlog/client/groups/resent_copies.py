@@ -9,6 +9,8 @@ The copy has the original's key, value and headers, followed by these headers:
 
 The headers count only in that topic. A program that forwards a copy with its headers to another topic
 therefore does not make that topic's readers skip it.
+
+Every consumer skips the copies for other groups when it fetches, unless `keep_resent_copies` was called for it.
 """
 
 from __future__ import annotations
@@ -60,10 +62,9 @@ def _original(
     """Return the timestamp and headers of a record's original, or None if it is a copy for another group."""
     if not headers or headers[-1][0] != TOPIC or headers[-1][1] != topic.encode():
         return timestamp, headers
-    named = dict(headers)
-    if group_id is not None and named.get(GROUP) not in (None, group_id.encode()):
+    if group_id is not None and resent_headers.is_copy_for_other(topic, headers, group_id):
         return None
-    digits = named.get(TIMESTAMP) or b""
+    digits = dict(headers).get(TIMESTAMP) or b""
     own = tuple(header for header in headers if header[0] not in (FAILURE, TIMESTAMP, GROUP, TOPIC))
     return int(digits) if digits.isdigit() and len(digits) < 19 else timestamp, own
 

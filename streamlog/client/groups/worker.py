@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, Ty
 from msgspec.structs import replace
 
 from streamlog.client.active_runs import ActiveRun
-from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.consuming.consumer import Consumer, engine_of, keep_resent_copies
 from streamlog.client.groups.error_policy import Retry, uses_attempt
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.replays import ReplayCheck
@@ -460,9 +460,9 @@ class GroupWorker:
         return self._copies[place]
 
     def _reader(self, **options: Any) -> Consumer:
-        """Create a consumer of committed records that has no group."""
-        options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest", **options}
-        return self._run.group._make_consumer(type(self.consumer.config).from_options(options, None))
+        """Create a consumer that has no group, but reads the copies that were resent for this one."""
+        config = type(self.consumer.config).from_options({"auto_offset_reset": "earliest", **options}, None)
+        return keep_resent_copies(self._run.group._make_consumer(config), self.group_id)
 
     def _accept(self, record: Record, result: Any) -> None:
         """Take the handler's result. An error raised here ends the run, whatever `on_error` is."""

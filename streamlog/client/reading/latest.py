@@ -14,6 +14,7 @@ from typing import Any
 from streamlog import pitfalls
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.columns import Columns
+from streamlog.columns import selected_records as selected_records
 from streamlog.errors.wording import plural
 
 Entry = tuple[Any, ...]
@@ -109,10 +110,3 @@ def selected(part: Columns, rows: Sequence[int]) -> Columns:
     columns = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
     kept: list[Any] = [None if column is None else [column[row] for row in rows] for column in columns]
     return Columns(part.topic, part.partition, *kept)
-
-
-def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
-    """Return the records for which `mask` is true."""
-    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
-    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
-    return Columns(part.topic, part.partition, *selected)

@@ -105,13 +105,22 @@ def _carried_headers(original: Record) -> Headers:
     )
 
 
+def _header_size(name: str, value: bytes | None) -> int:
+    return len(name.encode()) + len(value or b"") + HEADER_FRAMING_BYTES
+
+
+def _size_of(letter: Record) -> int:
+    """Return an upper bound for the size of a batch with only this letter."""
+    headers = sum(_header_size(*header) for header in letter.headers)
+    return FRAMING_BYTES + len(letter.key or b"") + len(letter.value or b"") + headers
+
+
 def fitted(letter: Record, bytes_max: int) -> Record:
     """Shorten or remove a letter's details, as far as it exceeds a size limit.
 
     Those of an earlier failure are removed first, then the traceback, and then the others.
     """
-    sizes = [len(name.encode()) + len(value or b"") + HEADER_FRAMING_BYTES for name, value in letter.headers]
-    excess = FRAMING_BYTES + len(letter.key or b"") + len(letter.value or b"") + sum(sizes) - bytes_max
+    excess = _size_of(letter) - bytes_max
     if excess <= 0:
         return letter
     headers = dict(enumerate(letter.headers))
@@ -122,7 +131,7 @@ def fitted(letter: Record, bytes_max: int) -> Record:
             headers[index] = name, shorter
             break
         del headers[index]
-        if (excess := excess - sizes[index]) <= 0:
+        if (excess := excess - _header_size(name, text)) <= 0:
             break
     return replace(letter, headers=tuple(headers.values()))
 
@@ -181,6 +190,10 @@ class LetterTopic:
         self._expires = _expires(config)
         self._bytes_max = min(int(config.get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT)), RECORD_BYTES_MAX)
         self._next_check_ms = now_ms + CHECK_INTERVAL_MS
+
+    def may_reject(self, letter: Record) -> bool:
+        """Return whether a letter may be too large for the topic."""
+        return _size_of(letter) > self._bytes_max
 
     def dated(self, original: Record, about: Headers, error: Exception, attempts: int) -> Record:
         """Return the letter for a stored record, with the error headers `about` and the details.

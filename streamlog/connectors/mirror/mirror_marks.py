@@ -24,7 +24,7 @@ from zlib import crc32
 import msgspec
 
 from streamlog.backends.local.consumer import LocalBackend
-from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.consuming.consumer import engine_of, keep_resent_copies
 from streamlog.errors import CorruptRecordError, LogTruncationError, OffsetOutOfRangeError
 from streamlog.record import Record, TopicPartition
 
@@ -68,7 +68,7 @@ def require_no_divergence(source: Cluster, points: Mapping[TopicPartition, Point
     with source.consumer(
         auto_offset_reset="earliest", stop_at_end=True, isolation_level="read_uncommitted"
     ) as consumer:
-        diverged = _find_diverged(source, consumer, points)
+        diverged = _find_diverged(source, keep_resent_copies(consumer), points)
     if not diverged:
         return
     tp = min(diverged)

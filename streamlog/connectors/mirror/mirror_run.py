@@ -26,6 +26,7 @@ import msgspec
 
 from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
+from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.declarations.descriptions import copy_description, description_keys, source_tables_of
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
@@ -383,6 +384,7 @@ class Mirror:
             stop_at_end=not self._follow,
             max_poll_records=RECORDS_MAX,
         )
+        keep_resent_copies(consumer)
         places = self._places
         if not places:
             return

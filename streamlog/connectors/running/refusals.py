@@ -23,6 +23,7 @@ from streamlog.errors import (
     CommitFailedError,
     DeliveryError,
     DiskFullError,
+    RecordTooLargeError,
     StreamlogError,
     StreamlogTimeoutError,
     TransactionAbortableError,
@@ -168,7 +169,18 @@ class Refusals:
         attempts = 1 + self.failed_calls if stage == PUT else 1
         letter = letters.dated(record, about, error, attempts)
         when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
-        return producer.send(letters.topic, letter.value, letter.key, headers=letter.headers, timestamp=when)
+        try:
+            sent = producer.send(
+                letters.topic, letter.value, letter.key, headers=letter.headers, timestamp=when
+            )
+            if letters.may_reject(letter):
+                sent.result()  # at the commit, the rejection would look like an aborted transaction, and be retried
+        except RecordTooLargeError as too_large:
+            raise RefusedRecordError(
+                f"the dead letter of a rejected record is too large for topic {letters.topic!r}; raise its limit "
+                f"with cluster.topic({letters.topic!r}).alter_config(max_message_bytes=...)"
+            ) from too_large
+        return sent
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:
         facts: dict[str, Any] = {

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.resent_copies import (
     FAILURE,
@@ -384,7 +385,7 @@ class _Run:
         if not places:
             return {}
         with suppress(AuthorizationError), self._cluster.consumer(isolation_level="read_committed") as reader:
-            return committed_among(reader, [Record(*place) for place in sorted(places)])
+            return committed_among(keep_resent_copies(reader), [Record(*place) for place in sorted(places)])
         return {}
 
     def _commit(
@@ -527,7 +528,6 @@ class _Destination:
         self._expires = expires_by_time(cluster, topic)
         config = readable_config(cluster, topic)
         self._is_compacted = "compact" in config.get("cleanup.policy", "")
-        self._is_event_store = config.get("event.store") == "true"
         self._bytes_max = int(config.get("max.message.bytes", RECORD_BYTES_MAX))
         # As with a transform, the rows are converted if that is possible, and the topic is not described.
         self._imports = Destination(cluster, "", topic, "", is_transformed=True)
@@ -635,12 +635,6 @@ class _Destination:
         if group_id not in self._checked:
             self._checked.add(group_id)
             self._warn_of_others(group_id)
-        if self._is_event_store:
-            message = (
-                "a resent event stays in the topic in addition to its original, so poll loops, to_arrow() and a "
-                f"replay by group {group_id!r} receive it twice"
-            )
-            pitfalls.warn("event-resent", f"event store {self._topic!r}", message)
         return self._marked(original, None if self._is_compacted else group_id)
 
     def dated(self, original: Record) -> Record:
@@ -765,7 +759,7 @@ def _reader(
         enable_auto_commit=False,
         **options,
     )
-    consumer.assign(partitions)
+    keep_resent_copies(consumer).assign(partitions)
     return consumer
 
 

@@ -12,12 +12,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Keep records for longer. A consumer of your own can pass `auto_offset_reset="none"` to stop at a gap.',
     ),
     Pitfall(
-        "offset-past-end",
-        "A consumer's position is past the end of its partition, for example after a restore.",
-        "Choose where to resume with `group.reset_offsets` or `seek`.",
-        "reset",
-    ),
-    Pitfall(
         "poll-interval-exceeded",
         "A group member took too long between two polls, so its records are processed again.",
         "Increase `max_poll_interval_ms`, or reduce `max_poll_records`.",

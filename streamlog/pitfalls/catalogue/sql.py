@@ -18,11 +18,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
     ),
     Pitfall(
-        "resent-duplicates",
-        "`streamlog consume` prints a resent dead letter in addition to its original, as a poll loop receives both.",
-        "To export each record once, run `streamlog sql 'SELECT value FROM NAME'` with the topic's name.",
-    ),
-    Pitfall(
         "untyped-join-key",
         "A join looks up numbers or bytes in a table whose key has the type ANY, and matches only keys that are "
         "spelled alike.",

@@ -16,12 +16,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Write with the default partitioner, "crc32" (Java clients use murmur2), and append those records again.',
     ),
     Pitfall(
-        "event-resent",
-        "A dead letter was resent to an event store. `read` omits the copy, but poll loops and the failed group do not.",
-        "To rebuild a projection, use `group.run` with a new group name instead of `reset_offsets`.",
-        "event",
-    ),
-    Pitfall(
         "description-unavailable",
         "A topic's description or a subject of its schemas cannot be read or stored. Its formats, column types and "
         "kind are then inferred, or versions of its schemas are not compared.",

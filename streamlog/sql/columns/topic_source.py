@@ -29,6 +29,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.client.reading.committed_records import with_later_records
 from streamlog.client.reading.completed_rows import with_added_columns
@@ -616,7 +617,7 @@ class TopicSource:
 
     def consumer(self) -> Consumer:
         """Create a consumer that reads committed records up to the current end."""
-        return self._make_consumer(stop_at_end=True, isolation_level="read_committed")
+        return keep_resent_copies(self._make_consumer(stop_at_end=True))  # a query can ask for them
 
     def read_with(self, make_consumer: Callable[..., Consumer]) -> None:
         """Replace the consumer factory, so that the caller can track and close the consumers."""
@@ -706,7 +707,7 @@ class TopicSource:
 
     def _polled(self, fields: set[str], count: int | None, follows: bool) -> Generator[Columns, None, None]:
         partitions = [TopicPartition(self.name, number) for number in range(self.partitions)]
-        with self._make_consumer(stop_at_end=not follows, isolation_level="read_committed") as consumer:
+        with keep_resent_copies(self._make_consumer(stop_at_end=not follows)) as consumer:
             consumer.assign(partitions)
             consumer.seek_to_beginning(partitions)
             added = AddedPartitions(self.cluster, consumer) if follows and self.cluster is not None else None

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.consuming.consumer import engine_of, keep_resent_copies
 from streamlog.client.declarations.holds import hold_tables
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.groups.resent_copies import Failure, columns_for, failures_in
@@ -115,6 +115,7 @@ class InputReader:
             session_timeout_ms=program.options.session_timeout_ms,
             config={"fetch.max.wait.ms": FETCH_WAIT_MS} if timing.merged else None,
         )
+        keep_resent_copies(self.consumer)  # the engine skips them itself, and commits past them
 
     def _hold_tables(self, assigned: list[TopicPartition]) -> None:
         inputs = [tp for tp in assigned if tp.topic not in self._timing.moves]

@@ -8,7 +8,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.consuming.consumer import Consumer, keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.client.services.internals import runtime_of
 from streamlog.columns import FIELDS
@@ -82,7 +82,7 @@ def _read_log(
     """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
     place = fold.place
     undecodable = list[Exception]()
-    with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
+    with keep_resent_copies(cluster.consumer(stop_at_end=True)) as reader:
         first = reader.beginning_offsets([place])[place]
         end = reader.end_offsets([place])[place] if until is None else until
         if checkpoints is not None:

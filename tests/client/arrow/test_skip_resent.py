@@ -8,16 +8,17 @@ from streamlog import connectors
 pytest.importorskip("pyarrow")
 
 
-def test_resent_copies_are_rows_unless_they_are_skipped():
+@pytest.mark.parametrize(("policy", "rows"), [("delete", [1]), ("compact", [1, 1])])
+def test_only_a_copy_for_all_readers_is_a_row_unless_it_is_skipped(policy, rows):
     def reject(record):
         raise ValueError("not now")
 
     with streamlog.open(":memory:") as cluster:
-        topic = cluster.create_topic("t", partitions=2)
-        topic.write(b'{"n":1}')
+        topic = cluster.create_topic("t", partitions=2, cleanup_policy=policy)
+        topic.write(b'{"n":1}', key=b"k")
         group = cluster.consumer_group("g", ["t"])
         group.run(reject, on_error=connectors.dead_letters(cluster, "letters"), stop_at_end=True)
         connectors.resend(cluster, "letters")
-        assert topic.to_arrow()["n"].to_pylist() == [1, 1]
+        assert topic.to_arrow()["n"].to_pylist() == rows
         assert topic.to_arrow(skip_resent=True)["n"].to_pylist() == [1]
         assert topic.arrow_batches(skip_resent=True).read_all()["n"].to_pylist() == [1]

@@ -85,7 +85,8 @@ def test_resent_dead_letter_is_not_another_event(cluster, caplog):
     group = cluster.consumer_group("projection", ["accounts"], value_deserializer="json")
     group.run(lambda record: 1 / (record.value - 100), dead_letters="letters", stop_at_end=True)
     assert connectors.resend(cluster, "letters").topics == {"accounts": 1}
-    assert caplog.text.count("a replay by group 'projection' receive it twice") == 1
+    with cluster.consumer_group("audit", ["accounts"]).consumer(stop_at_end=True) as consumer:
+        assert len(list(consumer)) == 2
     history = store.read("a")
     assert (values(history), history.version, store.last("a").value) == ([100, -30], version, -30)
     store.append("a", [5], expected=version)

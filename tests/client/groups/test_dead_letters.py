@@ -48,7 +48,12 @@ def test_large_record_is_kept_and_resent_if_it_fits_when_compressed(cluster, way
     with pytest.raises(ConfigError, match=r"increase the topic's max.message.bytes"):
         connectors.resend(cluster, "dead")
     assert connectors.resend(cluster, "dead", skip=True).skipped == 1
-    assert values(cluster, "orders").count(b"a" * 2_000_000) == 2
+    stored = [
+        record.value
+        for own in cluster.topic("orders")
+        for record in own.read(isolation_level="read_uncommitted")
+    ]
+    assert stored.count(b"a" * 2_000_000) == 2
 
 
 def test_sink_may_not_read_its_own_letters(cluster):

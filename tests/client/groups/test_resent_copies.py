@@ -59,7 +59,8 @@ def test_letter_of_a_letter_can_be_resent_twice(cluster):
     cluster.consumer_group("retry", ["dead"]).run(fail, dead_letters="deader", stop_at_end=True)
     first = read_records(cluster, "dead")[0]
     assert connectors.resend(cluster, "deader").topics == {"dead": 2}
-    assert read_records(cluster, "dead")[2].headers[: len(first.headers)] == first.headers
+    copy = cluster.topic("dead")[0].read(isolation_level="read_uncommitted")[2]
+    assert copy.headers[: len(first.headers)] == first.headers
 
 
 def test_idle_application_commits_past_the_copies_of_other_groups(cluster):

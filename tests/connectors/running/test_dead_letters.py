@@ -61,7 +61,7 @@ def test_resend_restores_the_original_records(cluster, refuse) -> None:
     for number in range(3):
         before = [record for record in SENT if record.partition == number]
         again = [record for record in odd if record.partition == number]
-        stored = [original_of(record) for record in cluster.topic("t")[number].read(0, 100)]
+        stored = map(original_of, cluster.topic("t")[number].read(isolation_level="read_uncommitted"))
         found = [(record.key, record.value, record.timestamp, record.headers) for record in stored]
         assert found == [(sent.key, sent.value, sent.timestamp, sent.headers) for sent in [*before, *again]]
 

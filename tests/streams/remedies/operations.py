@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import re
-import shlex
-
 import streamlog
-from streamlog.cli import main
 from streamlog.sql.exports import Export
-from tests.sql.pull.resent_orders import IDS, fail_and_resend, send_orders
 from tests.streams.remedies.queries import SALES, SUMS, start
 from tests.streams.remedies.shop import follows, quoted, summing, totals
 from tests.streams.scenes import HOUR, latest, send, warned
@@ -43,17 +38,6 @@ def input_expired_unread(shop):
     with shop.cluster.consumer(auto_offset_reset=policy, stop_at_end=True) as consumer:
         consumer.assign([("sales", 0)]), consumer.seek(("sales", 0), 0)
         shop.error(list, consumer)
-
-
-@follows("[resent-duplicates]")
-def export_after_a_resend(shop, tmp_path, capfd):
-    with streamlog.open(tmp_path, sync="off") as cluster:
-        send_orders(cluster), fail_and_resend(cluster)
-    assert main(["consume", "orders", "--dir", str(tmp_path)]) == 0
-    assert len(capfd.readouterr().out.splitlines()) > len(IDS)
-    command = quoted(shop.warning("resent-duplicates"), "run `streamlog (.*?)`").replace("NAME", "orders")
-    assert main([*shlex.split(command), "--dir", str(tmp_path)]) == 0
-    assert sorted(map(int, re.findall(r"id\W+(\d+)", capfd.readouterr().out))) == IDS
 
 
 @follows("[query-behind]", ways="run select")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.client.reading.latest import LatestRecords, at_offsets, warn_of_missing_keys
 from streamlog.columns import FIELDS, Columns
@@ -58,7 +59,7 @@ class GlobalTables:
         self._key_formats = {table.topic: table.spec.key_format for table in tables}
         self._reader: Consumer | None = None
         if tables:
-            self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
+            self._reader = keep_resent_copies(cluster.consumer())
             places = {
                 topic: [partition.topic_partition for partition in cluster.topic(topic)]
                 for topic in self.stores

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextvars import Context
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.client.services.internals import runtime_of
 from streamlog.columns import FIELDS, Columns
@@ -71,11 +72,12 @@ class Rereader:
 
     def consumer(self) -> Consumer:
         """Create a consumer without a group."""
-        return self.cluster.consumer(
+        consumer = self.cluster.consumer(
             enable_auto_commit=False,
             auto_offset_reset="earliest",
             config={"isolation.level": self._isolation_level, "fetch.max.wait.ms": FETCH_WAIT_MS},
         )
+        return keep_resent_copies(consumer)
 
     def poll_until(self, consumer: Consumer, ends: Mapping[TopicPartition, int]) -> Iterator[Columns]:
         """Yield a consumer's records, at least up to the given offsets."""
