@@ -23,6 +23,7 @@ _EXAMPLES: Final = {
 }  # fmt: skip
 """A value of each SQL type for which pandas has a dtype."""
 _POLARS_CONSTRUCTORS: Final = "polars._utils.construction.dataframe"
+_FASTAPI_ENCODERS: Final = "fastapi.encoders"
 
 
 class ResultWarning(msgspec.Struct, frozen=True):
@@ -130,6 +131,8 @@ class Rows(Sequence[Row]):
         self.types = tuple(types) or (None,) * len(self.columns)
         self.message = message
         self._values = values
+        if _FASTAPI_ENCODERS in sys.modules:
+            _register_with_fastapi(type(self))
 
     @property
     def warnings(self) -> tuple[ResultWarning, ...]:
@@ -262,6 +265,18 @@ def _register_with_polars() -> None:
 
     if dispatcher is not None:
         dispatcher.register(Row, frame_of)
+
+
+@cache
+def _register_with_fastapi(kind: type[Rows]) -> None:
+    """Make FastAPI encode a result as a list of objects, and a row as one object.
+
+    It would try `dict(rows)`, which takes rows with two columns for the entries of one dict. `Rows` cannot be a `list`
+    instead, because `pyarrow.table` would then take the rows for columns.
+    """
+    encoders = sys.modules[_FASTAPI_ENCODERS]
+    encoders.ENCODERS_BY_TYPE[kind] = lambda rows: encoders.jsonable_encoder(rows.dicts())
+    encoders.ENCODERS_BY_TYPE[Row] = lambda row: encoders.jsonable_encoder(row._asdict())
 
 
 def _series(pandas: Any, values: list[Any], declared: ColumnType | None) -> Any:

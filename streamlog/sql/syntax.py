@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Union
 
 import msgspec
@@ -101,8 +100,6 @@ class Like(Node, frozen=True):
 class IsNull(Node, frozen=True):
     operand: Expression
     is_not: bool
-    on_blank: Callable[[], None] | None = None
-    """Called if the operand is an empty string; see `declared.blank_cells`."""
 
 
 class IsDistinct(Node, frozen=True):

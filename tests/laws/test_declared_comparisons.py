@@ -338,36 +338,11 @@ MEETS_BLANK = {
 
 
 @cells(source=MEETS_BLANK, kind=only(CLASSES, "dataclass", "pydantic", "attrs"))
-def test_null_test_reports_a_blank_cell(scene, warned, source, kind):
+def test_blank_cell_of_a_required_string_is_not_null(scene, source, kind):
     assert scene.shops is not None
     scene.declare_target(kind(str).declared)
     import_csv(scene, CELLS)
-    scene.run_sql(f"CREATE STREAM result AS SELECT n FROM {source}")
-    [message] = warned.take()
-    assert "'detail'" in message and "[blank-is-not-null]" in message
-    for _ in range(3):
-        assert list(map(str, scene.cluster.sql(f"SELECT n FROM {source}").warnings)) == [message]
-
-
-@cells(
-    case={
-        "advised": ("copies WHERE detail IS NULL OR detail = ''", 1),
-        "negated": ("copies WHERE detail IS NOT NULL AND TRIM(detail) <> ''", 1),
-        "length": ("copies WHERE detail IS NULL OR LENGTH(detail) = 0", 1),
-        "nullif": ("copies WHERE NULLIF(detail, '') IS NULL", 1),
-        "no_blank": ("copies WHERE shop IS NULL", 0),
-        "left": ("shops s LEFT JOIN copies c ON c.shop = s.key WHERE c.detail IS NULL", 0),
-        "right": (
-            "(SELECT detail FROM copies c RIGHT JOIN shops s ON c.shop = s.key) WHERE detail IS NULL",
-            0,
-        ),
-    }
-)
-def test_null_test_that_is_right_is_silent(scene, case):
-    source, count = case
-    scene.declare_target(dataclass(str).declared)
-    import_csv(scene, CELLS)
-    assert scene.sql(f"SELECT COUNT(*) FROM {source}") == [(count,)]
+    assert len(answer(scene, f"SELECT n FROM {source}", "STREAM")) == (2 if "NOT NULL" in source else 0)
 
 
 def test_blank_cell_of_an_optional_field_is_null(scene):

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from streamlog import Streams, col, tumbling
+from streamlog.errors import SqlError
 from tests.laws.cells import cells
 from tests.laws.classes import dataclass
 from tests.laws.queries import in_sql
@@ -105,14 +106,20 @@ def test_windowed_key_is_found(scene, route, key, is_declared, is_persistent):
 
 
 @cells(key=only(KEYS, "str", "uuid"))
-def test_lookup_without_the_window_warns(scene, key):
+def test_lookup_without_the_window_raises(scene, key):
     write_output(scene, key, WINDOWED["format"])
-    result = scene.cluster.sql("SELECT n FROM results WHERE key = ?", key.values[1])
-    (warning,) = map(str, result.warnings)
     condition = f"key LIKE '{key.values[1]}@%'"
-    assert "[key-never-matches]" in warning and condition in warning
+    for statement in (
+        "SELECT n FROM results WHERE key = ?",
+        "CREATE TABLE t AS SELECT n FROM results WHERE key IN (?)",
+    ):
+        with pytest.raises(SqlError, match=condition):
+            scene.cluster.sql(statement, key.values[1])
     ((whole,),) = scene.sql(f"SELECT key FROM results WHERE {condition}")
-    assert scene.sql("SELECT n FROM results WHERE key = ?", whole) == [(1,)]
+    for _ in range(3):  # The plan must not be reused for a key without its window.
+        assert scene.sql("SELECT n FROM results WHERE key = ?", whole) == [(1,)]
+    with pytest.raises(SqlError, match=condition):
+        scene.cluster.sql("SELECT n FROM results WHERE key = ?", str(key.values[1]))
 
 
 @cells(

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 import pytest
 
 from streamlog import pitfalls
+from streamlog.client.services.cluster_clients import admin_of
+from streamlog.errors import SqlError
 from streamlog.streams.steps.joins.as_of import SAMPLED_LOOKUPS
 from tests.sql.typed_records import memory_cluster
 from tests.streams.scenes import HOUR, START, warned
@@ -70,12 +72,24 @@ def test_backlog_is_joined_in_time_order_and_rebuild_corrects_a_late_record(clus
     assert column(cluster, "REBUILD bill; SELECT cost FROM bill") == [30] and not warned()
 
 
-def test_pull_query_warns_that_it_ignores_the_time(cluster):
+@pytest.mark.parametrize("change", ["delete", "compacted update"])
+def test_pull_query_for_the_past_notices_every_change(cluster, change):
+    write(cluster, "tariffs", (1, 0)), write(cluster, "charges", (10, 1))
+    tariffs = cluster.topic("tariffs")
+    (key,) = {record.key for record in tariffs.read()}
+    tariffs.write(None, key=key) if change == "delete" else write(cluster, "tariffs", (2, 4))
+    admin_of(cluster).compact("tariffs")
+    with pytest.raises(SqlError, match="rows were updated or deleted"):
+        cluster.sql(COST.format(AS_OF))
+
+
+def test_pull_query_for_the_past_fails_once_rows_have_changed(cluster):
     write(cluster, "tariffs", (1, 0)), write(cluster, "charges", (10, 1))
     assert column(cluster, COST.format(AS_OF)) == [10] and not warned()
     write(cluster, "tariffs", (2, 4))
     for _ in range(2):
-        assert column(cluster, COST.format(AS_OF)) == [20] and list(warned()) == ["query-reads-current-rows"]
+        with pytest.raises(SqlError, match=r"CREATE STREAM ... AS.*omit the clause"):
+            cluster.sql(COST.format(AS_OF))
     assert (
         column(cluster, COST.format(""))
         == column(cluster, COST.format("FOR SYSTEM_TIME AS OF PROCTIME() AS"))

@@ -8,16 +8,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: Final = (
     Pitfall(
-        "key-never-matches",
-        "A lookup finds nothing whatever the topic holds, because the key has another type or the topic is no table.",
-        "Use a key of the declared type, on a topic that was declared with `table=True`.",
-    ),
-    Pitfall(
-        "query-reads-current-rows",
-        "A query needs a table's history, as for LAG or FOR SYSTEM_TIME AS OF, but reads one row for each key.",
-        "For the history, write `FROM TOPIC 'topic'`.",
-    ),
-    Pitfall(
         "versions-not-kept",
         "A join looks up a table with `versioned=True`, but compaction may remove its earlier rows at any time.",
         'Call `alter_config(min_compaction_lag_ms="30d")` on the table, with the age of the oldest records to be '

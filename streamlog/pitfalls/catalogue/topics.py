@@ -21,10 +21,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "kind are then inferred, or versions of its schemas are not compared.",
         "Allow this user to read the topic `_streamlog_flow`, and allow writers to create and write it.",
     ),
-    Pitfall(
-        "blank-is-not-null",
-        "`IS NULL` or `IS NOT NULL` met an empty string, which is how an import writes a blank cell of a required `str`.",
-        "Test for it too, as in `name IS NULL OR name = ''`. "
-        "To get NULL, declare the field as `str | None`, and import into a new topic.",
-    ),
 )

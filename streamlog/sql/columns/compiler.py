@@ -446,8 +446,6 @@ class Compiler:
         # Python warns about `1 is None`.
         name = self.temporary()
         function = f"({name} := {self.compile(node.operand).source})"
-        if node.on_blank is not None:
-            function = f"({name} if {function} != '' else {self.value(node.on_blank)}() or {name})"
         return CompiledExpression(f"({function} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:

@@ -659,6 +659,8 @@ class TopicSource:
         """Return bytes that are equal for equal keys, or None if the keys themselves are."""
         if self._layout.keys is not None:
             return self._layout.keys.identities(self._self_contained(part).keys or [])
+        if self.described_keys is not None and self.described_keys.declared is not None:
+            return self.described_keys.identities(part.keys or [])
         return (
             written_out(self._decode(part, [self.key_name], ignore_losses)[self.key_name])
             if self.has_registered_keys

@@ -7,6 +7,6 @@ Their columns keep their types and their text. Instead, a query is rewritten bef
 | `traits` | what a declaration says about a column, beyond its SQL type |
 | `names` | the traits of the names and expressions in a query |
 | `comparisons` | rewriting one comparison, sort key or function call |
-| `blank_cells` | the warning for IS NULL on a blank CSV cell |
+| `record_keys` | the comparisons of a record key with bytes, or with a key that lacks its window |
 | `rewriting` | applying these to a whole statement |
 """

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.declared.names import CONSTANTS, Names, function_name
+from streamlog.sql.declared.record_keys import as_read, check_windows
 from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, UUID
 from streamlog.sql.functions import comparable_forms as forms
 from streamlog.sql.parsing.tree_transforms import columns_in
@@ -112,7 +113,19 @@ class Comparisons:
         left, right = self._compared((node.left, node.right), is_equality)
         return replace(node, left=left, right=right)
 
+    def _with_keys_as_read(self, operands: Operands) -> Operands:
+        """Make bytes equal the record key that has them, and reject an equality that a window prevents."""
+        columns, values = list(map(self._names.column, operands)), list(map(self.constant, operands))
+        if any(column.has_window for column in columns):
+            self._fix_parameters(operands)
+            check_windows(columns, values)
+        if bytes not in map(type, values) or not any(column.is_raw for column in columns):
+            return operands
+        self._fix_parameters(operands)
+        return list(map(as_read, operands, values))
+
     def _compared(self, operands: Operands, is_equality: bool = True) -> Operands:
+        operands = self._with_keys_as_read(operands) if is_equality else operands
         may_be_join = is_equality and sum(any(columns_in(operand)) for operand in operands) > 1
         if not may_be_join:
             operands = list(map(self._as_number, operands))
@@ -141,7 +154,7 @@ class Comparisons:
     def _is_key_lookup(self, key: syntax.Expression, values: Operands) -> bool:
         column = self._names.column(key)
         is_uuid_key = column.is_key and column.traits.kind == UUID
-        return is_uuid_key and all(isinstance(value, CONSTANTS) for value in values)
+        return is_uuid_key and not column.has_window and all(isinstance(value, CONSTANTS) for value in values)
 
     def _spellings(self, values: Operands) -> tuple[syntax.Expression, ...]:
         """Add the standard spellings to some constants. The key stays as it is, so that its index can be used."""

@@ -8,7 +8,6 @@ from typing import Final
 import msgspec
 
 from streamlog.sql import syntax
-from streamlog.sql.declared.blank_cells import BlankCells
 from streamlog.sql.declared.traits import PLAIN, Traits, common_traits
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.comparable_forms import WITH_ORDER, WITHOUT_ORDER
@@ -36,7 +35,10 @@ class NamedColumn(msgspec.Struct, frozen=True):
     """Whether its topic's records are found by the bytes of this column."""
     is_standard: bool = False
     """Whether it is a declared key, whose writers all spell it in the same way."""
-    blanks: BlankCells | None = None
+    is_raw: bool = False
+    """Whether it is a record key that SQL reads as a string if it is valid UTF-8, and otherwise as bytes."""
+    has_window: bool = False
+    """Whether it is a record key whose text ends with a window."""
 
 
 _UNKNOWN: Final = NamedColumn("")

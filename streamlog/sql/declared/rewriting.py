@@ -1,4 +1,4 @@
-"""Apply `comparisons` and `blank_cells` to a statement, following the traits of columns through its subqueries."""
+"""Apply `comparisons` and `record_keys` to a statement, following the traits of columns through its subqueries."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ResultColumn, unique_names
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.declared.blank_cells import BlankCells
 from streamlog.sql.declared.comparisons import COMPARISONS, Comparisons
-from streamlog.sql.declared.names import NamedColumn, Names, function_name
+from streamlog.sql.declared.names import NamedColumn, Names
+from streamlog.sql.declared.record_keys import has_bytes, has_windowed_keys
 from streamlog.sql.declared.traits import PLAIN, Traits, common_traits
 from streamlog.sql.parsing.tree_transforms import changed, columns_in, name_of, parts_of
 from streamlog.sql.typedefs import Parameters
@@ -45,7 +45,13 @@ class _Source(NamedTuple):
 
 
 def with_declared_values(
-    query: syntax.Query, source_of: SourceOf, parameters: Parameters, *, is_pull: bool, joins_text: bool
+    query: syntax.Query,
+    source_of: SourceOf,
+    parameters: Parameters,
+    *,
+    is_pull: bool,
+    is_stored: bool,
+    joins_text: bool,
 ) -> tuple[syntax.Query, Traits]:
     """Return a statement as it must be planned for its sources, and the traits of its result rows."""
     parts = list(parts_of(query))
@@ -54,28 +60,28 @@ def with_declared_values(
         for part in parts
         if isinstance(part, syntax.TableReference) and part.name and part.query is None
     }
-    tests_null = any(isinstance(part, syntax.IsNull) for part in parts)
-    if not any(traits or (tests_null and _may_have_class(topic)) for topic, traits in sources.values()):
+    is_affected = any(traits or has_windowed_keys(topic) for topic, traits in sources.values())
+    if not is_affected and not has_bytes(parts, parameters):
         return query, PLAIN
-    columns = {name: _topic_columns(topic, traits, is_pull) for name, (topic, traits) in sources.items()}
+    columns = {name: _topic_columns(topic, traits, is_stored) for name, (topic, traits) in sources.items()}
     query, results = _Rewriter(columns, parameters, is_pull, joins_text).query(query, None)
     return query, Traits(fields={column.name: column.traits for column, _ in results})
 
 
-def _may_have_class(topic: TopicSource) -> bool:
-    return topic.is_declared or (topic.reading is not None and topic.reading.description.is_declared)
-
-
-def _topic_columns(topic: TopicSource, traits: Traits, is_pull: bool) -> _Source:
+def _topic_columns(topic: TopicSource, traits: Traits, is_stored: bool) -> _Source:
     columns = {}
-    for name, type in topic.columns.items():
+    for name in topic.columns:
         own = traits.fields.get(name, PLAIN)
         is_key = topic.key_column(name) is not None
-        blanks = None
-        if type.name in ("STRING", "ANY") and topic.cluster is not None and _may_have_class(topic):
-            blanks = BlankCells(topic.cluster, topic.name, name, is_pull)
         is_standard = is_key and bool(own) and topic.reading is not None
-        columns[name] = NamedColumn(name, own, is_key=is_key, is_standard=is_standard, blanks=blanks)
+        columns[name] = NamedColumn(
+            name,
+            own,
+            is_key=is_key,
+            is_standard=is_standard,
+            is_raw=is_key and topic.key_layout is None,
+            has_window=is_key and has_windowed_keys(topic) and not is_stored,
+        )  # A stored query must continue.
     shown = [columns[name] for name in topic.shown]
     regular = [columns.pop(name) for name in topic.regular_columns]
     return _Source(shown, regular, list(columns.values()))
@@ -140,14 +146,11 @@ class _Rewriter:
     def _sources(self, query: syntax.Query) -> tuple[syntax.Query, list[_Source]]:
         references = []
         sources = []
-        kinds = ["INNER", *(join.kind for join in query.joins)]
         for index, given in enumerate([query.source, *(join.source for join in query.joins)]):
             reference, source = self._source(given)
-            changes: dict[str, Any] = {"source": given.alias or given.name or f"query_{index + 1}"}
-            if kinds[index] in ("LEFT", "FULL") or not {"RIGHT", "FULL"}.isdisjoint(kinds[index + 1 :]):
-                changes["blanks"] = None  # IS NULL finds the rows without a match
+            name = given.alias or given.name or f"query_{index + 1}"
             references.append(reference)
-            sources.append(_Source(*([replace(column, **changes) for column in some] for some in source)))
+            sources.append(_Source(*([replace(column, source=name) for column in some] for some in source)))
         joins = [
             replace(join, source=source) for join, source in zip(query.joins, references[1:], strict=True)
         ]
@@ -180,8 +183,6 @@ class _Rewriter:
             if isinstance(node, syntax.Lambda):
                 parameters = [*map(NamedColumn, node.names[:-1]), NamedColumn(node.names[-1], element)]
                 return replace(node, body=self._expression(node.body, Names(parameters, names)))
-            if isinstance(node, syntax.IsNull) and (blanks := names.column(node.operand).blanks):
-                return replace(node, on_blank=blanks.report)
             if isinstance(node, _COMPARING) or (
                 isinstance(node, syntax.Binary) and node.operator in COMPARISONS
             ):
@@ -198,21 +199,7 @@ class _Rewriter:
         fields = {
             name: self._expression(getattr(node, name), names, element) for name in node.__struct_fields__
         }
-        node = replace(node, **fields)
-        comparisons = self._comparisons(names)
-        if _tests_for_empty(node, comparisons):
-            for column in map(names.column, columns_in(node)):
-                if column.blanks is not None:
-                    column.blanks.is_tested = True
-        return comparisons.rewritten(node)
-
-
-def _tests_for_empty(node: syntax.Node, comparisons: Comparisons) -> bool:
-    """Return whether a node compares something with '', or takes its length."""
-    if isinstance(node, (syntax.Call, syntax.Over)) and function_name(node) != "NULLIF":
-        return function_name(node) == "LEN"
-    parts = (test for test, _ in node.branches) if isinstance(node, syntax.Case) else parts_of(node)
-    return any(isinstance(value, str) and not value for value in map(comparisons.constant, parts))
+        return self._comparisons(names).rewritten(replace(node, **fields))
 
 
 def _results(query: syntax.Query, sources: Sequence[_Source], names: Names) -> Iterator[_Result]:
@@ -226,7 +213,7 @@ def _results(query: syntax.Query, sources: Sequence[_Source], names: Names) -> I
         else:
             column = names.column(expression)
             name = item.alias or column.name or name_of(expression, number)
-            yield _Result(NamedColumn(name, names.traits(expression), blanks=column.blanks), expression)
+            yield _Result(NamedColumn(name, names.traits(expression)), expression)
 
 
 def _expanded(star: syntax.Star, query: syntax.Query, sources: Sequence[_Source]) -> Iterator[_Result]:
@@ -238,7 +225,7 @@ def _expanded(star: syntax.Star, query: syntax.Query, sources: Sequence[_Source]
                 is_shown = star.source.upper() == column.source.upper()
             if is_shown:
                 name = syntax.Name(column.name, column.source if query.joins else None, at=star.at)
-                yield _Result(NamedColumn(column.name, column.traits, blanks=column.blanks), name)
+                yield _Result(NamedColumn(column.name, column.traits), name)
 
 
 def _with_unique_names(results: Iterator[_Result]) -> list[_Result]:
@@ -253,5 +240,4 @@ def _with_unique_names(results: Iterator[_Result]) -> list[_Result]:
 def _united_column(branches: Sequence[_Result]) -> NamedColumn:
     """Combine one column of the operands of a set operation. A constant fits any traits."""
     traits = common_traits(column.traits for column, expression in branches if any(columns_in(expression)))
-    blanks = next((column.blanks for column, _ in branches if column.blanks), None)
-    return replace(branches[0].column, traits=traits, blanks=blanks)
+    return replace(branches[0].column, traits=traits)

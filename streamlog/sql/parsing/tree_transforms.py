@@ -22,7 +22,7 @@ from streamlog.sql.syntax import (
 )
 from streamlog.sql.typedefs import Fingerprint, Parameters
 
-_NOT_COMPARED = ("at", "width", "digits", "type", "has_number", "on_blank")
+_NOT_COMPARED = ("at", "width", "digits", "type", "has_number")
 
 
 def parts_of(node: Node) -> Iterator[Node]:

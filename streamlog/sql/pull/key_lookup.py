@@ -34,8 +34,6 @@ from streamlog.sql.columns.coercion import parse_constant
 from streamlog.sql.columns.membership import InSet
 from streamlog.sql.columns.ranges import constant_of
 from streamlog.sql.columns.time_strings import is_time_string
-from streamlog.sql.execution import warn_by_name
-from streamlog.sql.formats.column_decoders import strings
 from streamlog.sql.functions.types import ANY, STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
@@ -51,7 +49,6 @@ _CLASSES: Final = {"STRING": str, ANY: str, "INTEGER": int, "BIGINT": int, "DATE
 """The types of key columns, each with the class whose values are equal in SQL only if they are in Python."""
 _INTEGERS: Final = {"INTEGER": range(-(2**31), 2**31), "BIGINT": range(-(2**63), 2**63)}
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
-_WINDOW: Final = re.compile(r"@[-\d]+$")
 _TEXT: Final = KeyLayout((("key", STRING),))
 _FORMS: Final = {
     **{("INTEGER", format): key_forms.SQL_INTEGER for format in ("PLAIN", "JSON", EITHER)},
@@ -138,13 +135,6 @@ class KeyLookup:
             [self._value(node, type) for node in nodes if not self._is_null(node)]
             for nodes, type in zip(self._listed, self._types, strict=True)
         ]
-        if self.spelling is AS_STORED and any(
-            type(value) is bytes and strings([value]) != [value] for value in columns[0]
-        ):
-            name = self._topic.name
-            message = "SQL reads a key that is valid UTF-8 as a string, which equals no bytes"
-            warn_by_name("key-never-matches", f"topic {name!r}", message, name, "Pass key.decode() instead")
-        self._check_windows(columns[0])
         if prod(map(len, columns)) > KEYS_MAX or any(
             is_time_string(value) for some in columns for value in some
         ):
@@ -153,18 +143,6 @@ class KeyLookup:
         if None in keys:
             return None
         return {*keys, None}
-
-    def _check_windows(self, wanted: list[Any]) -> None:
-        """Warn if the topic's keys end with a window, and none of the wanted ones does."""
-        reading = self._topic.reading
-        if reading is None or reading.description.key is None or reading.description.key.window_ms is None:
-            return
-        if wanted and not any(_WINDOW.search(str(value)) for value in wanted):
-            name = self._topic.name
-            message = "each of its keys ends with @ and a window"
-            prefix = str(wanted[0]).replace("'", "''")
-            remedy = f"Write {self._topic.key_name} LIKE '{prefix}@%'"
-            warn_by_name("key-never-matches", f"topic {name!r}", message, name, remedy)
 
     def indexed(self, keys: set[bytes | None], fields: set[str], check: Check | None) -> list[Columns] | None:
         """Return the records of some keys. Return None if other records matter, as when a table's fail `check`."""
@@ -254,6 +232,8 @@ class KeyLookup:
 
 def _forms_of(topic: TopicSource, layout: KeyLayout) -> key_forms.KeyForms | None:
     """Return the forms in which an index has the keys of a layout, or None if they can have any."""
+    if layout.declared is not None and layout.format == "PLAIN":
+        return {"long": key_forms.INTEGER_KEYS, "uuid": key_forms.UUID_KEYS}.get(layout.declared.shape.kind)
     is_converted = topic.reading is not None and topic.reading.key_format == "msgpack"
     if (
         len(layout.columns) > 1

@@ -15,10 +15,11 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
 from streamlog.columns import Columns
-from streamlog.errors import StreamlogError
+from streamlog.errors import SqlError, StreamlogError
 from streamlog.files.change_headers import replaces_rows
 from streamlog.files.column_types import types_of
 from streamlog.sql import syntax
@@ -30,7 +31,6 @@ from streamlog.sql.persistent.catalogue.added_versions import added_versions_adv
 from streamlog.sql.persistent.catalogue.readings import (
     HISTORY_WARNING,
     asks_for_changes,
-    call_without_history,
     reads_changes_for_rowtime,
 )
 from streamlog.sql.persistent.common.volatility import is_clock
@@ -62,10 +62,11 @@ class RowHistory:
         """Whether that pseudo-column has turned a described table into its changes."""
         self._versions_advice: tuple[str, str] | None = None
         """The message and the remedy, if an aggregate gets the changes of a table."""
-        self._ignores_time = is_pull and source.as_of is not None and not is_clock(source.as_of)
+        self._cluster = cluster
+        self._asks_for_past = is_pull and source.as_of is not None and not is_clock(source.as_of)
         """Whether the query asks for the rows of an earlier time, which a pull query does not look up."""
-        if self._ignores_time:
-            self.fields = {"key"}
+        if self._asks_for_past:
+            self.fields = {"key", "value"}
         if topic.has_definition or topic.is_table or source.is_topic or source.as_of is not None:
             return
         if pitfalls.is_ignored(HISTORY_WARNING):
@@ -105,10 +106,18 @@ class RowHistory:
             self._warn(f"DROP STREAM {quoted(stream)} DELETE TOPIC; ", message)
 
     def inspected(self, parts: Iterable[Columns], undo: str = "") -> Iterator[Columns]:
-        """Yield the records, and add a warning to the statement's result if one updates or deletes rows."""
+        """Yield the records, and add a warning to the statement's result if one updates or deletes rows.
+
+        Raises:
+            SqlError: One does, and a pull query asks for the rows of an earlier time.
+        """
         earlier_keys: set[bytes] = set()
+        if self._asks_for_past and self._has_lost_versions():
+            raise self._past_error()
         for part in parts:
             if self._replaces_rows(part, earlier_keys):
+                if self._asks_for_past:
+                    raise self._past_error()
                 self._warn(
                     undo, "rows were updated or deleted, and the query also reads their earlier versions"
                 )
@@ -119,14 +128,27 @@ class RowHistory:
             return "headers" in self.fields and any(map(replaces_rows, set(part.headers or ())))
         keys = list(filter(None, part.keys or ()))
         is_repeated = len(set(keys)) < len(keys) or not earlier_keys.isdisjoint(keys)
-        if len(earlier_keys) < _KEYS_MAX:
+        if len(earlier_keys) < _KEYS_MAX or self._asks_for_past:
             earlier_keys.update(keys)
-        return is_repeated or (self._is_for_rowtime and None in (part.values or ()))
+        return is_repeated or ((self._is_for_rowtime or self._asks_for_past) and None in (part.values or ()))
+
+    def _has_lost_versions(self) -> bool:
+        """Return whether compaction has removed records, which it does only to rows that have changed."""
+        partitions = self._cluster.topic(self._topic.name).partitions
+        return any(
+            is_compacted_after(self._cluster, partition.topic_partition, 0) for partition in partitions
+        )
+
+    def _past_error(self) -> SqlError:
+        return SqlError(
+            f"a pull query cannot look up {self._topic.name} FOR SYSTEM_TIME AS OF an earlier time, because its rows "
+            "were updated or deleted. For the rows as of each record's time, run the query with CREATE STREAM ... AS "
+            "or CREATE TABLE ... AS, and select from that. For the current rows, omit the clause"
+        )
 
     def _warn(self, undo: str, message: str) -> None:
         self.fields = set()
         name = self._topic.name
-        warning = HISTORY_WARNING
         subject = f"topic {name!r}"
         remedy = None
         # A persistent query, which has an `undo`, cannot read FROM TOPIC.
@@ -135,16 +157,7 @@ class RowHistory:
             if undo
             else f"write FROM TOPIC '{name}'"
         )
-        if self._ignores_time:
-            warning = "query-reads-current-rows"
-            message = (
-                "a pull query ignores FOR SYSTEM_TIME AS OF, and rows of the table were updated or deleted"
-            )
-            remedy = (
-                "For the rows as of each record's time, run the query with CREATE STREAM ... AS or CREATE TABLE "
-                "... AS, and select from that. For the current rows, omit the clause"
-            )
-        elif self._versions_advice:
+        if self._versions_advice:
             message, remedy = self._versions_advice
         elif self._is_for_rowtime:
             message = "the query uses rowtime, so it also reads the table's replaced and deleted rows"
@@ -159,7 +172,7 @@ class RowHistory:
                 f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
                 f"for the history, {history}"
             )
-        warn_by_name(warning, subject, message, name, remedy)
+        warn_by_name(HISTORY_WARNING, subject, message, name, remedy)
 
     def _declaration(self) -> str | None:
         """Return the columns and options of CREATE TABLE, if the topic has a single table with a primary key."""
@@ -188,15 +201,6 @@ class RowHistory:
         except (msgspec.DecodeError, ValueError):
             return _column_list(key | {"value": "STRING"}, key) + " WITH (value_format='KAFKA')"
         return _column_list(key | {"value": "ANY"}, key) + " WITH (wrap_single_value=false)"
-
-
-def check_history_is_read(topic: TopicSource, source: syntax.TableReference, query: syntax.Query) -> None:
-    """Warn if a query looks for the earlier versions of a row among the current rows of a described table."""
-    reading = topic.reading
-    if reading and reading.is_table and (call := call_without_history(reading.description, source, query)):
-        message = f"the query reads the table's current rows, so {call} finds only one row for each key"
-        remedy = f"For the history, write FROM TOPIC '{topic.name}'"
-        warn_by_name("query-reads-current-rows", f"topic {topic.name!r}", message, topic.name, remedy)
 
 
 def _column_list(types: dict[str, str], keys: Container[str]) -> str:

@@ -51,7 +51,7 @@ from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.local_times import check_local_times, check_mixed_zones
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.row_history import RowHistory, check_history_is_read
+from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
@@ -343,7 +343,6 @@ class Statement:
         table, is_table = self._named(source)
         if isinstance(table, MaterializedTable):
             return table, is_table
-        check_history_is_read(table, source, self._query)
         history = RowHistory(self._context.cluster, table, source, self._query, is_pull=True)
         needs_order = _needs_row_order(self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)

@@ -22,6 +22,7 @@ from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Column
 from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, completion, decoder_of, readable
 from streamlog.values.descriptions import Description, Encoding
+from streamlog.values.equal_keys import key_identities
 from streamlog.values.shapes import ANY, TypeShape, to_json
 
 _KEY_FORMATS: Final = {
@@ -67,11 +68,10 @@ class Reading(msgspec.Struct, frozen=True):
         if key is None or key.format not in _KEY_FORMATS or key.window_ms is not None:
             return None
         type = STRING if type == UNKNOWN else replace(type, is_from_text=False)
-        return (
-            None
-            if key.format == "text" and type == STRING
-            else KeyLayout((("key", type),), _KEY_FORMATS[key.format])
-        )
+        declared = key if self.is_table and self.description.is_declared and key_identities(key) else None
+        if key.format == "text" and type == STRING and declared is None:
+            return None
+        return KeyLayout((("key", type),), _KEY_FORMATS[key.format], declared=declared)
 
     @property
     def key_format(self) -> str | None:

@@ -46,6 +46,8 @@ from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.values.calendars import Calendar
+from streamlog.values.descriptions import Encoding
+from streamlog.values.equal_keys import key_identities
 from streamlog.values.keys import NULL_KEY, windowed_text_of
 from streamlog.values.numbers import with_finite_numbers
 
@@ -84,6 +86,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
     """For a query that converts object keys, the result of `object_keys.selected_table`."""
     calendar: Calendar | None = None
     """For calendar windows, their periods, which decide where a window ends."""
+    declared: Encoding | None = None
+    """For a declared table whose keys can have several spellings, their encoding, which decides which are equal."""
 
     @property
     def names(self) -> list[str]:
@@ -124,6 +128,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
     def _decode(self, keys: Sequence[bytes | None], report: Report | None = None) -> list[Column]:
         """Decode all the columns of keys that have no window."""
         given: Sequence[Sequence[Any]]
+        if self.format == "PLAIN" and (identify := key_identities(self.declared)):
+            keys = identify(keys)
         is_plain = len(self.columns) == 1 and (self.format == "PLAIN" or not self.needs_conversion)
         if self.reads_objects and (len(self.columns) == 1 or self.format == "PLAIN") and has_objects(keys):
             names = self.names
@@ -235,6 +241,9 @@ class KeyLayout(msgspec.Struct, frozen=True):
         """Return bytes that are equal for equal keys, such as 042 and 42, or objects with other spacing."""
         if not self.columns:
             return keys
+        if identify := key_identities(self.declared):
+            identities = list(identify(keys))
+            return keys if identities == keys else identities
         if not self.needs_conversion and not (self.reads_objects and has_objects(keys)):
             types = tuple(type.name for _, type in self.columns)
             if len(types) == 1 and types[0] in _ONE_SPELLING:

@@ -12,8 +12,6 @@ from streamlog.values.descriptions import TABLE, Description
 HISTORY_WARNING: Final = "query-reads-history"
 _OF_HISTORY: Final = ("HEADERS", "ROWOFFSET", "ROWTIME", "LATEST_BY_OFFSET", "EARLIEST_BY_OFFSET")
 """The columns and functions which show that a query is meant to read changes."""
-_OF_OTHER_ROWS: Final = ("LAG", "LEAD", "NTH_VALUE", "COUNT", "SUM", "AVG")
-"""Window functions that are pointless over one row. Others, such as ROW_NUMBER, may just select the latest version."""
 _ADDING: Final = ("COUNT", "COUNT_IF", "SUM", "AVG")
 """Aggregates to which each version of a row would contribute."""
 
@@ -58,27 +56,6 @@ def adds_up_versions(source: syntax.TableReference, query: syntax.Query) -> bool
         if is_adding and any(map(passes_records, (select.source, *(join.source for join in select.joins)))):
             return True
     return False
-
-
-def call_without_history(
-    description: Description, source: syntax.TableReference, query: syntax.Query
-) -> str | None:
-    """Return a window function that needs several rows, but is partitioned by the key of the table `source`."""
-    keys = [{"KEY"}, {"ROWKEY"}, {name.upper() for name in description.key_columns}]
-    parts = list(parts_of(query))
-    if any(isinstance(part, syntax.Call) and "EXPLODE" in part.name for part in parts):
-        return None
-    for select in (part for part in parts if isinstance(part, syntax.Query)):
-        inner = select
-        while not inner.joins and not inner.source.united and inner.source.query is not None:
-            inner = inner.source.query
-        calls = [part for item in (*select.select, select.qualify) if item for part in parts_of(item)]
-        for call in calls if not inner.joins and inner.source.at == source.at else ():
-            if isinstance(call, syntax.Over) and call.name in _OF_OTHER_ROWS:
-                names = {name.name.upper() for name in call.partition_by if isinstance(name, syntax.Name)}
-                if any(key and key <= names for key in keys):
-                    return call.name
-    return None
 
 
 def _has_windows(parts: list[syntax.Node]) -> bool:

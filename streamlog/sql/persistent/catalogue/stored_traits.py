@@ -48,7 +48,12 @@ class StatementTraits:
             return topic, self.of_source(reference.name, topic)
 
         query, result = with_declared_values(
-            query, source_of, parameters, is_pull=is_pull, joins_text=joins_text
+            query,
+            source_of,
+            parameters,
+            is_pull=is_pull,
+            is_stored=self._stored is not None,
+            joins_text=joins_text,
         )
         self._store(_TRAITS, result)
         return query

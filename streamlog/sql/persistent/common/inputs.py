@@ -111,7 +111,7 @@ class QuerySource(msgspec.Struct):
         if not self.is_table or self.source.partitions == 1 or keys.format == "KAFKA":
             return False
         if keys.format not in SCHEMA_TYPES and [type for _, type in keys.columns] == [STRING]:
-            return False
+            return self.respells_keys and keys.declared is not None
         return self.respells_keys or keys.needs_conversion or bool(self.key and not self.has_plain_key)
 
 
