@@ -164,6 +164,8 @@ class SendingColumns(SendingMany):
         buffer = backend.buffer_of(self.topic)
         records = self._outgoing = checked_outgoing(buffer, *self._columns, is_repeated=self._is_checked)
         producer._serializer.check_bytes(self.destination, records)
+        if not self._is_checked:
+            producer._blocking._tombstones.check_all(buffer, records, self._partition)
         self._count = len(records.values)
         step = max(1, PORTION_BYTES_MAX * self._count // max(1, records.size_bytes()))
         portions: list[SentMany] = []

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 import msgspec
 
 from streamlog.broker.partitions.drafts import PartitionDraft
+from streamlog.broker.requests.conditional_batches import CONDITIONAL, is_misplaced
 from streamlog.broker.turns.watching import Watched
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import INT64_MAX
@@ -35,6 +36,7 @@ from streamlog.errors import (
 from streamlog.format.batch import Batch
 from streamlog.format.batch_header import CODEC_MASK, CONTROL, NO_TIMESTAMP
 from streamlog.format.compression import CODECS
+from streamlog.format.resent_headers import is_copy_for_group
 from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
@@ -151,7 +153,7 @@ class Partition(Watched):
         self.needs_keys = config.compacts
         # Whether validating a client's batch only requires checking its size, keys and maximum timestamp.
         self.is_plain = (
-            not self.internal
+            not (self.internal or config.event_store)
             and self.codec is None
             and config.message_timestamp_type == "CreateTime"
             and config.message_timestamp_before_max_ms == INT64_MAX
@@ -162,7 +164,7 @@ class Partition(Watched):
             self.is_plain
             and config.retention_bytes < 0
             and config.flush_messages == INT64_MAX
-            and not (config.event_store or config.index)
+            and not config.index
         )
 
     def draft(self, turn: Turn) -> PartitionDraft:
@@ -244,6 +246,8 @@ class Partition(Watched):
                 self._reject_size(batch)
         if self.needs_keys:
             self._require_keys(batch)
+        if config.event_store and batch.leader_epoch != CONDITIONAL:  # `append` has placed its own batch
+            self._require_own_keys(batch)
         if config.message_timestamp_type == "LogAppendTime":
             return batch.with_log_append_time(now_ms)
         latest = now_ms + config.message_timestamp_after_max_ms
@@ -284,6 +288,24 @@ class Partition(Watched):
                 topic=self.topic,
                 partition=self.number,
                 timestamp=first,
+                record_indexes=at_fault,
+            )
+
+    def _require_own_keys(self, batch: Batch) -> None:
+        """Reject the events that belong in another partition, where their key's version would not count them."""
+        count = len(self.home.topics[self.topic].partitions)
+        keys = batch.columns(frozenset({"key"})).keys if count > 1 else ()
+        at_fault = [index for index, key in enumerate(keys) if is_misplaced(key, self.number, count)]
+        if at_fault:  # a copy of a dead letter goes to its original's partition, and is no event
+            records = batch.records(self.topic, self.number, 0)
+            at_fault = [index for index in at_fault if not is_copy_for_group(records[index])]
+        if at_fault:
+            raise InvalidRecordError(
+                f"topic {self.topic!r} is an event store, and the key {keys[at_fault[0]]!r:.80} does not belong in "
+                f'partition {self.number}; omit partition=, and use the default partitioner, "crc32" (Java clients '
+                "use murmur2)",
+                topic=self.topic,
+                partition=self.number,
                 record_indexes=at_fault,
             )
 

@@ -16,6 +16,7 @@ A key's version is the offset after its last record, or 0 if it has none.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 import msgspec
 
@@ -73,3 +74,13 @@ def as_stored(batch: Batch) -> Batch:
 def version_after(last: Record | None) -> int:
     """Return the version of a key, given its last record."""
     return 0 if last is None else last.offset + 1
+
+
+def partition_of(key: bytes, partitions: int) -> int:
+    """Return the partition of a key's events, which is the one that producers choose by default."""
+    return crc32(key) % partitions
+
+
+def is_misplaced(key: bytes | None, number: int, partitions: int) -> bool:
+    """Return whether a key's events do not belong in the partition `number`."""
+    return key is not None and partition_of(key, partitions) != number

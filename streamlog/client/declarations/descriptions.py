@@ -48,6 +48,7 @@ TIMEOUT_MS: Final = 30_000
 _OUTPUT: Final = b"output:"
 _TABLES: Final = b"tables"
 _OPTIONS: Final = b"options"
+_STRAYS: Final = b"strays"
 
 
 def _digest(data: bytes) -> bytes:
@@ -275,6 +276,17 @@ def stored_option_edits(cluster: ClusterClients, topic: str) -> bytes | None:
 def store_option_edits(cluster: ClusterClients, topic: str, edits: bytes) -> None:
     """Replace the record of the options that declarations have changed."""
     _Stored(cluster, topic, warns=False).store({_OPTIONS: edits})
+
+
+def stored_stray_partitions(cluster: ClusterClients, topic: str) -> list[int] | None:
+    """Return the partitions of an event store that have keys of other partitions, or None if that is not known."""
+    data = _Stored(cluster, topic, warns=False).values.get(_STRAYS)
+    return None if data is None else msgspec.json.decode(data, type=list[int])
+
+
+def store_stray_partitions(cluster: ClusterClients, topic: str, numbers: list[int]) -> None:
+    """Store the result of `stored_stray_partitions`."""
+    _Stored(cluster, topic, warns=False).store({_STRAYS: msgspec.json.encode(numbers)})
 
 
 class Declaration:

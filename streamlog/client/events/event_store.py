@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from heapq import merge
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 from typing_extensions import TypeVar
 
-from streamlog.broker.requests.conditional_batches import VERSION_MAX, Condition, conditional, version_after
+from streamlog.broker.requests.conditional_batches import (
+    VERSION_MAX,
+    Condition,
+    conditional,
+    partition_of,
+    version_after,
+)
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, check_open, component_of
 from streamlog.client.events.event_batch import EncodedEvent, EventBatch, too_large_error
@@ -17,7 +25,6 @@ from streamlog.client.events.pending import commit_pending_events, pending_event
 from streamlog.client.events.reading import read_key
 from streamlog.client.handles import Formats, Handle
 from streamlog.client.producing.checks import check_headers
-from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.client.record_serdes import (
     RecordSerializer,
     bound_deserializer,
@@ -57,11 +64,6 @@ _SINGLE_EVENTS: Final = (str, bytes, bytearray, memoryview, Mapping)
 _STALE_ADVICE: Final = (
     "A restore or a copy of the topic changes versions: discard the snapshot, and read all events"
 )
-
-
-def partition_of(key: bytes, partitions: int) -> int:
-    """Return the partition of a key's events, which is the one that producers choose by default."""
-    return Crc32Partitioner.hash(key) % partitions
 
 
 class History(list[Record[K, V]]):
@@ -120,8 +122,10 @@ class EventStore(Handle[K, V]):
         ```
     """
 
-    def __init__(self, cluster: ClusterClients, name: str, formats: Formats) -> None:
+    def __init__(self, cluster: ClusterClients, name: str, formats: Formats, strays: Sequence[int]) -> None:
+        """Create a handle. `strays` are the partitions that may have events of other partitions' keys."""
         super().__init__(name, formats)
+        self._strays = strays
         self._cluster, self._backend = cluster, cast("LogBackend", backend_of(cluster))
         self._serializer = RecordSerializer(
             None, None, cluster, ("key", "value"), declared=(name, formats), keeps_classes=True
@@ -167,11 +171,14 @@ class EventStore(Handle[K, V]):
                 option="after",
                 value=after,
             )
+        version = version_after(records[-1] if records else None)
+        if self._strays and not after:  # a store accepts no new ones, so none follows a version
+            records = self._with_strays(records, data, number, timeout_ms)
         if not after and (pending := pending_events(self._backend, self.name, number, data)):
             commit = partial(commit_pending_events, self._backend, self.name, data)
             return _PendingHistory(self._deserialized(records + pending), commit)
         history: History[K, V] = History(self._deserialized(records[1:] if after else records))
-        history.version = version_after(records[-1] if records else None)
+        history.version = version
         return history
 
     def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
@@ -192,6 +199,8 @@ class EventStore(Handle[K, V]):
         data, number = self._locate(key)
         pending = pending_events(self._backend, self.name, number, data)
         last = pending[-1] if pending else self._last_record(data, number, timeout_ms)
+        if self._strays and not pending:
+            last = next(reversed(self._with_strays([last] if last else [], data, number, timeout_ms)), None)
         return None if last is None else self._deserialized([last])[0]
 
     def append(
@@ -326,6 +335,16 @@ class EventStore(Handle[K, V]):
     ) -> tuple[bytes | None, bytes | None, Headers]:
         key, value, headers = self._serializer.serialize(self.name, key, value, headers)
         return serde.to_bytes(key, "key"), serde.to_bytes(value, "value"), tuple(headers or ())
+
+    def _with_strays(self, records: list[Record], data: bytes, number: int, timeout_ms: int) -> list[Record]:
+        """Merge a key's events with those in other partitions, by time. Each partition's order is kept."""
+
+        def read(reader: KeyReader, view: ReplicaState) -> list[Record]:
+            return reader.read(data, view.log_start_offset, view.high_watermark)[0]
+
+        others = [other for other in self._strays if other != number]
+        found = [read_key(self._backend, self.name, other, data, read, timeout_ms) for other in others]
+        return list(merge(*found, records, key=attrgetter("timestamp")))
 
     def _last_record(self, data: bytes, number: int, timeout_ms: int) -> Record | None:
         return read_key(self._backend, self.name, number, data, partial(_last, data), timeout_ms)

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
-from streamlog import pitfalls
+from streamlog.broker.requests.conditional_batches import is_misplaced
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.declarations.declared_reading import bound_formats
-from streamlog.client.declarations.descriptions import describe, description_of
+from streamlog.client.declarations.descriptions import (
+    describe,
+    description_of,
+    store_stray_partitions,
+    stored_stray_partitions,
+)
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import await_index, index_progress
 from streamlog.client.declarations.option_edits import OptionEdits
 from streamlog.client.declared_formats import declared_serde, encoding_of
-from streamlog.client.events.event_store import EventStore, partition_of
+from streamlog.client.events.event_store import EventStore
 from streamlog.client.handles import Formats
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.retrying import TRANSIENT_ERRORS
@@ -71,6 +76,7 @@ def open_event_store(
     if is_converted:
         backend.check_may_write(f"turning topic {name!r} into an event store")
         _check_complete(cluster, name)
+        _check_placed(cluster, name)
     edits.apply(is_table=False)
     if is_converted:
         backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
@@ -80,9 +86,9 @@ def open_event_store(
         keys, values = (None if encoding.format == "bytes" else encoding for encoding in encodings)
         describe(cluster, name, Description(keys, values, EVENTS))
         _await_index(backend, name, is_started=is_converted)
-    _warn_of_misplaced_events(backend, name)
     stored = description_of(cluster, name, waits=False)
-    return EventStore(cluster, name, bound_formats(cluster, name, formats, stored.value if stored else None))
+    formats = bound_formats(cluster, name, formats, stored.value if stored else None)
+    return EventStore(cluster, name, formats, _stray_partitions(cluster, name))
 
 
 def _declaration(overrides: Mapping[str, str]) -> dict[str, str]:
@@ -118,21 +124,43 @@ def _check_complete(cluster: ClusterClients, name: str) -> None:
             )
 
 
-def _warn_of_misplaced_events(backend: LogBackend, name: str) -> None:
-    """Sample each partition's first and last batch for keys of other partitions."""
-    count, misplaced = len(backend.topic(name).partitions), set[bytes]()
-    for number in range(count):
+def _check_placed(cluster: ClusterClients, name: str) -> None:
+    """Raise PolicyViolationError if a topic that is about to become an event store has keys in other partitions."""
+    for number, key in _misplaced_keys(cluster, name):
+        raise PolicyViolationError(
+            f"cannot turn topic {name!r} into an event store: the key {key!r:.80} is in partition {number}, which the "
+            "default partitioner does not choose for it, so its versions would not count all its events; append the "
+            "records to a new event store instead",
+            topic=name,
+        )
+
+
+def _misplaced_keys(cluster: ClusterClients, name: str) -> Iterator[tuple[int, bytes]]:
+    """Yield each partition that has a key of another partition, with the first such key."""
+    follower = LogFollower(cluster, name)
+    views = follower.views()[1]
+    for number, view in enumerate(views if len(views) > 1 else ()):
+        parts = follower.read_spans([(number, range(view.high_watermark))], frozenset({"key"}))
+        keys = (
+            key for part in parts for key in set(part.keys or ()) if is_misplaced(key, number, len(views))
+        )
+        if (key := next(keys, None)) is not None:
+            yield number, key
+
+
+def _stray_partitions(cluster: ClusterClients, name: str) -> Sequence[int]:
+    """Return the partitions of an event store that may have events of other partitions' keys.
+
+    They predate the rule that rejects such events, so the result of one scan is stored.
+    """
+    partitions = backend_of(cluster).topic(name).partitions
+    if len(partitions) == 1:
+        return ()
+    if (numbers := stored_stray_partitions(cluster, name)) is not None:
+        return numbers
+    if not is_reader(cluster) and all(partition.leader >= 0 for partition in partitions):
         with suppress(StreamlogError):  # a read of the partition reports it
-            partition = backend.partition(name, number)
-            reader, view = backend.leader_of(partition).reader, partition.view
-            if view is None:
-                continue
-            for offset in (view.log_start_offset, max(view.log_start_offset, view.high_watermark - 1)):
-                for batch in reader.read(partition, offset, 1)[1]:
-                    keys = () if batch.is_control else batch.columns(frozenset({"key"})).keys
-                    misplaced.update(
-                        key for key in keys if key is not None and partition_of(key, count) != number
-                    )
-    if misplaced:
-        message = f"some records are not in their key's partition, such as those of {min(misplaced)[:40]!r}"
-        pitfalls.warn("events-in-wrong-partition", f"topic {name!r}", message, count=0)
+            numbers = [number for number, _ in _misplaced_keys(cluster, name)]
+            store_stray_partitions(cluster, name, numbers)
+            return numbers
+    return range(len(partitions))

@@ -215,8 +215,8 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         size = RECORD_OVERHEAD_BYTES if data is None else len(data) + RECORD_OVERHEAD_BYTES
         if key_data is not None:
             size += len(key_data)
-            if data is None and partition is None:
-                self._tombstones.note(buffer)
+            if data is None:
+                self._tombstones.check(buffer, key_data, partition)
         if partition is not None:
             partition = buffer.checked_partition(partition)
         elif buffer.hashes and key_data is not None:
@@ -289,10 +289,9 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         if not are_bytes or serializer.converts:
             keys, values = checked_columns(keys, values)
         buffer = self._backend.buffer_of(name)
-        if buffer.topic_config.compacts and None in values:
-            self._tombstones.note(buffer)
-        now_ms = buffer.wall_ns() // 1_000_000
-        return send_outgoing(self._backend, name, Outgoing(keys, values, now_ms), None)
+        records = Outgoing(keys, values, buffer.wall_ns() // 1_000_000)
+        self._tombstones.check_all(buffer, records, None)
+        return send_outgoing(self._backend, name, records, None)
 
     def send_columns(
         self,
@@ -333,7 +332,9 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         forks.notice()
         backend = self._backend
         name = name_of(topic)
-        records = checked_outgoing(backend.buffer_of(name), values, keys, timestamps, headers)
+        buffer = backend.buffer_of(name)
+        records = checked_outgoing(buffer, values, keys, timestamps, headers)
+        self._tombstones.check_all(buffer, records, partition)
         if name is not topic:
             self._serializer.check_bytes(topic, records)
         return send_outgoing(backend, name, records, partition)
@@ -374,7 +375,6 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         forks.notice()
         self._backend.check_open()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
-        self._tombstones.finish()
 
     def close(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Abort any open transaction, flush buffered records and close the producer.
@@ -421,7 +421,6 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             if self._backend.is_closed:
                 self._on_close(self)
                 backend.expired.report()
-                self._tombstones.finish()
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
         """Create a transaction for use in a `with` statement.
@@ -530,8 +529,8 @@ def place_alone(
     buffer = producer._topics.get(topic)
     if buffer is None or buffer.image is not buffer.images.get(topic):
         buffer = backend.buffer_of(topic)
-    if key is not None and value is None and partition is None:
-        producer._tombstones.note(buffer)
+    if key is not None and value is None:
+        producer._tombstones.check(buffer, key, partition)
     number = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
     timestamp_ms = buffer.wall_ns() // 1_000_000 if timestamp is None else buffer.checked_timestamp(timestamp)
     size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"") + headers_bytes(record.headers)

@@ -1,24 +1,28 @@
-"""The warning about tombstones that go to other partitions than the values which they should delete.
+"""Reject a tombstone that would go to another partition than the value which it should delete.
 
-Compaction works within a partition, so such values stay forever. Kafka does not record which partitioner wrote a
-topic. A producer therefore samples a compacted topic once, when it first partitions a tombstone for it.
+Compaction works within a partition, so such a value would stay forever. Kafka does not record which partitioner wrote
+a topic. When a producer first places a tombstone in a compacted topic, it therefore reads the topic's keys. A large or
+remote topic is read only if a sample shows a key that the producer would place elsewhere.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
-from streamlog.errors import StreamlogError
+from streamlog.client.transactions.sent_keys import declared_tables
+from streamlog.errors import IllegalStateError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.admin import Admin
+    from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.producing.topic_buffer import TopicBuffer
     from streamlog.client.services.cluster_clients import ClusterClients
 
+SMALL_OFFSETS_MAX: Final = 50_000
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_RECORDS: Final = 50
 _HASHES: Final[dict[str, Callable[[bytes], int]]] = {
@@ -27,54 +31,105 @@ _HASHES: Final[dict[str, Callable[[bytes], int]]] = {
 }
 
 
+class _StrayValues:
+    """The values of one topic that are outside the partitions which a hash chooses for their keys."""
+
+    def __init__(self, cluster: ClusterClients, topic: str, place: Callable[[bytes], int]) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._place = place
+        self._next_offsets: dict[int, int] = {}
+        self.partitions: dict[bytes, set[int]] = {}
+        """The partitions that have such a value, by key."""
+
+    def may_exist(self) -> bool:
+        partitions = self._cluster.topic(self._topic).partitions
+        if any(partition.leader is None for partition in partitions):
+            return False  # a read would wait for an election
+        if (
+            not is_remote(self._cluster)
+            and sum(one.high_watermark for one in partitions) <= SMALL_OFFSETS_MAX
+        ):
+            return True
+        return any(
+            record.key and record.value is not None and self._place(record.key) != partition.number
+            for partition in partitions[:SAMPLE_PARTITIONS]
+            for record in partition.read(0, SAMPLE_RECORDS)
+        )
+
+    def catch_up(self) -> None:
+        from streamlog.client.reading.log_follower import LogFollower, stable_ranges  # few producers need it
+
+        with closing(LogFollower(self._cluster, self._topic)) as follower:
+            for number, offsets in stable_ranges(follower.views()[1]).items():
+                unread = range(max(offsets.start, self._next_offsets.get(number, 0)), offsets.stop)
+                for part in follower.read_spans([(number, unread)], frozenset({"key", "value"})):
+                    self._add(number, zip(part.keys or (), part.values or (), strict=True))
+                self._next_offsets[number] = offsets.stop
+
+    def _add(self, number: int, records: Iterable[tuple[bytes | None, bytes | None]]) -> None:
+        for key, value in dict(records).items():
+            if key and self._place(key) != number:
+                if value is None:
+                    self.discard(key, number)
+                else:
+                    self.partitions.setdefault(key, set()).add(number)
+
+    def discard(self, key: bytes, number: int) -> None:
+        numbers = self.partitions.get(key, set())
+        numbers.discard(number)
+        if not numbers:
+            self.partitions.pop(key, None)
+
+
 class TombstoneCheck:
     """The check of one producer."""
 
-    def __init__(self, cluster: ClusterClients, admin: Admin, partitioner: object, may_block: bool) -> None:
-        """If sending may not block, as in an event loop, the topics are sampled by `finish` instead."""
+    def __init__(self, cluster: ClusterClients, admin: Admin, partitioner: object) -> None:
         self._cluster = cluster
-        self._partitioner = str(partitioner)
-        self._may_block = may_block
+        self._hash = _HASHES.get(str(partitioner))
         self._admin = admin
-        self._is_checked: dict[str, bool] = {}
+        self._strays: dict[tuple[str, int], _StrayValues | None] = {}
+        """By topic ID and number of partitions. None means that a topic has no such values."""
 
-    def note(self, buffer: TopicBuffer) -> None:
-        """Note that the partitioner is placing a tombstone."""
-        topic = buffer.image.name
-        if topic in self._is_checked:
+    def check(self, buffer: TopicBuffer, key: bytes, partition: int | None = None) -> None:
+        """Take a tombstone that is being sent. Raise IllegalStateError if it has no partition, but needs one."""
+        if not buffer.topic_config.compacts:
             return
-        can_miss = buffer.count > 1 and buffer.topic_config.compacts and self._partitioner in _HASHES
-        self._is_checked[topic] = not can_miss
-        if self._may_block:
-            self.finish()
-
-    def finish(self) -> None:
-        """Sample the topics that have been noted since the last call."""
-        for topic in [topic for topic, is_checked in self._is_checked.copy().items() if not is_checked]:
-            self._is_checked[topic] = True
+        version = buffer.image.topic_id, buffer.count
+        if partition is not None:
+            if (strays := self._strays.get(version)) is not None:
+                strays.discard(key, partition)
+            return
+        if version not in self._strays:
+            self._strays[version] = None
             with suppress(StreamlogError):  # the user may only be allowed to write
-                self._check(topic)
+                self._strays[version] = self._find(buffer.image.name, buffer.count)
+        if (strays := self._strays[version]) is not None and key in strays.partitions:
+            strays.catch_up()
+            if numbers := strays.partitions.get(key):
+                raise IllegalStateError(
+                    f"a tombstone for the key {key!r:.80} would not delete its value in partition {min(numbers)} of "
+                    f"{buffer.image.name!r}, which another partitioner or partition count has placed there; first "
+                    f"send one with partition={min(numbers)}, or send it to every partition",
+                    topic=buffer.image.name,
+                    partition=min(numbers),
+                    is_mistake=True,
+                )
 
-    def _check(self, topic: str) -> None:
-        partitions = self._cluster.topic(topic).partitions
-        latest = {
-            (record.key, partition.number): record.value
-            for partition in partitions[:SAMPLE_PARTITIONS]
-            if partition.leader is not None
-            for record in partition.read(0, SAMPLE_RECORDS)
-        }
-        rows = [(key, number) for (key, number), value in latest.items() if key and value is not None]
-        fitting = [
-            name
-            for name, hash_of in _HASHES.items()
-            if all(hash_of(key) % len(partitions) == number for key, number in rows)
-        ]
-        if not fitting and topic in self._admin.holds([topic]):
-            return  # this cleaner keeps a table's tombstones while they hide such values
-        if self._partitioner not in fitting:
-            message = (
-                f"some of its keys are not in the partitions that the {self._partitioner} partitioner chooses, so "
-                "this producer's tombstones do not delete their values"
-            )
-            remedy = f'Send the tombstones again with partitioner="{fitting[0]}"' if fitting else None
-            pitfalls.warn("tombstones-miss-values", f"topic {topic!r}", message, count=0, remedy=remedy)
+    def check_all(self, buffer: TopicBuffer, records: Outgoing, partition: int | None) -> None:
+        """Apply `check` to the tombstones among many records."""
+        if buffer.topic_config.compacts and None in records.values:
+            for key, value in zip(records.keys or (), records.values, strict=False):
+                if key is not None and value is None:
+                    self.check(buffer, key, partition)
+
+    def _find(self, topic: str, count: int) -> _StrayValues | None:
+        hash_of = self._hash
+        # The cleaner of a directory keeps a table's tombstones while they hide such values.
+        if hash_of is None or count == 1 or (topic in declared_tables and not is_remote(self._cluster)):
+            return None
+        strays = _StrayValues(self._cluster, topic, lambda key: hash_of(key) % count)
+        if strays.may_exist():
+            strays.catch_up()
+        return strays if strays.partitions and topic not in self._admin.holds([topic]) else None

@@ -162,9 +162,7 @@ class ClusterClients(ClusterCore):
         )
         backend = self._clients.producer(config, loop)
         lifeline = Lifeline()
-        tombstones = TombstoneCheck(
-            without_handle(self), self._admin, config.partitioner, may_block=loop is None
-        )
+        tombstones = TombstoneCheck(without_handle(self), self._admin, config.partitioner)
         kind = getattr(write_hooks.observer, "producer_class", Producer)
         producer = kind(backend, self._producers.remove, None, serializer, tombstones)
         handle: Producer = kind(

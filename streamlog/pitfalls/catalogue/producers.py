@@ -11,10 +11,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To keep old records, call `alter_config(retention_ms=-1)` on the topic. To date them by their arrival, "
         "omit the timestamp.",
     ),
-    Pitfall(
-        "tombstones-miss-values",
-        "After a change of the partitioner or the partition count, tombstones go to other partitions than their "
-        "values, which are never deleted.",
-        "Send each tombstone to every partition, with `partition=`.",
-    ),
 )

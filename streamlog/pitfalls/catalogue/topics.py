@@ -11,11 +11,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If the order of a key's records matters, stop the producers until the group's lag is 0.",
     ),
     Pitfall(
-        "events-in-wrong-partition",
-        "An event store has records outside their key's partition, where `read` does not see them.",
-        'Write with the default partitioner, "crc32" (Java clients use murmur2), and append those records again.',
-    ),
-    Pitfall(
         "description-unavailable",
         "A topic's description or a subject of its schemas cannot be read or stored. Its formats, column types and "
         "kind are then inferred, or versions of its schemas are not compared.",

@@ -12,7 +12,7 @@ from google_crc32c import value as crc32c
 
 import streamlog
 from streamlog import Record, connectors, serde
-from streamlog.client.events.event_store import partition_of
+from streamlog.broker.requests.conditional_batches import partition_of
 from streamlog.client.services import appender
 from streamlog.client.services.internals import backend_of
 from streamlog.cluster import lifecycle

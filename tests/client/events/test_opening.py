@@ -10,13 +10,15 @@ from streamlog import Cancellation
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.key_indexes import KeyIndexes
 from streamlog.broker.requests.api import TruncateTail
+from streamlog.broker.requests.conditional_batches import partition_of
 from streamlog.client.declarations.indexing import index_progress
-from streamlog.client.events.event_store import partition_of
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import (
     ConfigError,
     CorruptRecordError,
+    DeliveryError,
+    InvalidRecordError,
     PolicyViolationError,
     TopicAlreadyExistsError,
     VersionConflictError,
@@ -109,10 +111,48 @@ def test_incomplete_histories_are_reported():
         topic.alter_config(event_store=True)
         store = cluster.event_store("t")
         assert sum(len(store.read(key)) for key in KEYS) == 19
-        with cluster.producer() as producer:
-            producer.send("t", b"2", key=b"k0", partition=1 - partition_of(b"k0", 2))
-        with warnings_as_errors("events-in-wrong-partition"):
+
+
+@pytest.mark.parametrize("kind", ["owner", "guest"])
+def test_store_rejects_an_event_outside_its_partition(kind, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        store, number = cluster.event_store("t", partitions=2), partition_of(b"a", 2)
+        with pytest.raises(InvalidRecordError, match="omit partition="):
+            cluster.topic("t").write(b"1", b"a", partition=1 - number)
+        with pytest.raises(DeliveryError), cluster.producer(compression_type="gzip") as producer:
+            producer.send_columns("t", [b"2"] * 3, [None, b"a", None], partition=1 - number)
+        cluster.topic("t").write(b"3", b"a")
+        cluster.topic("t").write(b"4", partition=1 - number)
+        assert [event.value for event in store.read(b"a")] == [b"3"]
+        assert b"2" not in [record.value for record in cluster.topic("t").read(key=b"a")]
+
+
+def test_misplaced_events_prevent_a_conversion_but_are_found_in_a_store(tmp_path):
+    def history(cluster):
+        store = cluster.event_store("t")
+        events = store.read(b"a")
+        assert store.last(b"a") == events[-1]
+        return [event.value for event in events], events.version
+
+    with streamlog.open(tmp_path) as cluster:
+        topic, number = cluster.create_topic("t", 3), partition_of(b"a", 3)
+        other = (number + 1) % 3
+        for time, partition in (1, number), (2, other), (3, number), (4, other):
+            topic.write(b"", partition=partition)  # so that the event is in the middle of its log
+            topic.write(b"%d" % time, b"a", partition=partition, timestamp=time)
+        topic.write(b"", partition=other)
+        with pytest.raises(PolicyViolationError, match=f"b'a' is in partition {other}"):
             cluster.event_store("t")
+        assert "event.store" not in topic.config_overrides
+        topic.alter_config(event_store=True)
+    for mode in "r", "rw", "r":
+        with streamlog.open(tmp_path, mode=mode) as cluster:
+            assert history(cluster) == ([b"1", b"2", b"3", b"4"], 4)
+    with streamlog.open(tmp_path) as cluster:
+        store = cluster.event_store("t")
+        assert store.append(b"a", [b"5"], expected=4) == 5
+        assert [event.value for event in store.read(b"a", after=4)] == [b"5"]
+        assert history(cluster) == ([b"1", b"2", b"3", b"4", b"5"], 5)
 
 
 @pytest.mark.parametrize("kind", ["owner", "guest"])

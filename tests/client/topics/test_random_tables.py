@@ -10,7 +10,6 @@ from uuid import UUID
 import pytest
 
 import streamlog
-from streamlog import pitfalls
 from streamlog.client.handles import OMITTED
 from tests.support.backend_kinds import committed
 from tests.support.named_warnings import warnings_as_errors
@@ -111,8 +110,6 @@ class Model:
         self.written.alter_config(delete_retention_ms="1d")
         self.written.add_partitions(len(self.written.partitions) + 1)
         self.has_moved_keys = True
-        pitfalls.ignore(self, frozenset({"tombstones-miss-values"}))
-        self.resources.callback(pitfalls.stop_ignoring, self)
 
     def recreate(self):
         self.written.delete()

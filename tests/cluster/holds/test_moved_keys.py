@@ -8,7 +8,7 @@ import streamlog
 
 
 @pytest.mark.parametrize("options", [{}, {"delete_retention_ms": 0}])
-def test_deleted_rows_stay_deleted_after_partitions_are_added(prices, options, caplog):
+def test_deleted_rows_stay_deleted_after_partitions_are_added(prices, options):
     keys = [f"item-{number}" for number in range(20)]
     prices.table.alter_config(min_compaction_lag_ms=0, **options)
     before = {key: prices.table.write(1, key=key).partition for key in keys}
@@ -24,7 +24,6 @@ def test_deleted_rows_stay_deleted_after_partitions_are_added(prices, options, c
     assert not dict(prices.table.items()).keys() & set(keys)
     assert {key for key in keys if prices.stored(key)} == moved
     assert 0 < len(moved) < len(keys)
-    assert "tombstones-miss-values" not in caplog.text
 
 
 @pytest.mark.parametrize(

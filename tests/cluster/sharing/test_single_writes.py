@@ -40,7 +40,7 @@ def test_threads_write_and_append_concurrently(guest):
 
 def test_write_places_records_like_a_producer(guest, monkeypatch):
     topic, noted = guest.topic("t"), []
-    monkeypatch.setattr(TombstoneCheck, "note", lambda _, buffer: noted.append(buffer.image.name))
+    monkeypatch.setattr(TombstoneCheck, "check", lambda _, buffer, *record: noted.append(buffer.image.name))
     assert topic.write(b"x").partition != topic.write(b"x").partition
     backend_of(guest).create_partitions("t", 7)
     with guest.producer() as producer:
