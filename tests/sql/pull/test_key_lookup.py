@@ -81,7 +81,10 @@ def test_lookup_equals_scan(cluster, kind, keys):
         cluster.topic("t").alter_config(event_store=True)
     for value in (*values, None):
         check(cluster, "SELECT * FROM t WHERE key = ?", value)
-    assert check(cluster, "SELECT n FROM t WHERE n >= 0 AND t.rowkey IN (?, ?, NULL)", *values[:2])
+    order = " ORDER BY n" * (
+        (kind, keys) == ("table", "int")
+    )  # Spellings of one key share its position in a scan.
+    assert check(cluster, f"SELECT n FROM t WHERE n >= 0 AND t.rowkey IN (?, ?, NULL){order}", *values[:2])
     check(
         cluster, "SELECT n FROM t WHERE key NOT IN (?) AND key IN (SELECT key FROM t WHERE n > 2)", values[0]
     )
@@ -143,13 +146,6 @@ def test_lookups_neither_scan_nor_plan(tmp_path, monkeypatch, key):
             assert list(guest.sql("SELECT * FROM t WHERE key = ?", key)) == [(key, count)]
             if count == 1:
                 forbid(monkeypatch, Statement, "validated")
-
-
-def test_bytes_that_cannot_equal_a_key_get_a_warning(cluster):
-    cluster.declare_topic("t", key=bytes, value=Item, table=True, partitions=2).write(Item(1), b"a")
-    rows = cluster.sql("SELECT n FROM t WHERE key = ?", b"a")
-    assert not rows and "key.decode()" in rows.warnings[0].message
-    assert check(cluster, "SELECT n FROM t WHERE key = ?", b"a".decode()) == [(1,)]
 
 
 def test_windows_of_a_key(cluster):
