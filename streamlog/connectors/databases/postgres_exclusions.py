@@ -84,10 +84,13 @@ class Exclusions:
             if self._listed.matches(column, table):
                 found.append(column)
                 later = [number for number in numbers if int(number) > previous]
-                if column not in map(excluded.get, later):  # it was added and renamed between two lookups
-                    excluded = self._note(
-                        oid, table, {n: column for n in later if names.get(n) not in columns}
-                    )
+                # Unless its number is known, it was added and renamed between two lookups.
+                if known := [number for number in later if excluded.get(number) == column]:
+                    # The known number may belong to a column that has taken the name since.
+                    end = min((int(number) for number in known if number in names), default=0)
+                    later = [number for number in later if int(number) < end and number not in published]
+                renamed = {number: column for number in later if names.get(number) not in columns}
+                excluded = self._note(oid, table, renamed)
                 continue
             previous = int(named[0]) if len(named) == 1 else previous
             if index in keys and not named:  # an excluded column is rarely a key

@@ -88,6 +88,25 @@ def test_column_stays_excluded_in_changes_and_new_snapshots(cluster, people, mig
     assert list(last_row(cluster)) == columns.split()
 
 
+LATER_COLUMN = (
+    ["ALTER TABLE t DROP password, ADD password TEXT", WRITE, "ALTER TABLE t ADD b INT"],
+    "id note n b",
+)
+
+
+@pytest.mark.parametrize("migration", [*MIGRATIONS, "later column"])
+def test_running_capture_that_lags_behind_a_whole_migration(people, migration):
+    statements, columns = MIGRATIONS.get(migration, LATER_COLUMN)
+    source = connectors.postgres(people.url, "t", exclude="password")
+    with closing(source(catch_up(source, None)[1])) as batches:
+        next(batches)
+        people.run(*statements, "UPDATE t SET n = 100")
+        rows = []
+        while not rows or rows[-1]["n"] != 100:
+            rows += [json.loads(record.value) for record in next(batches)[0]]
+    assert SECRET not in str(rows) and list(rows[-1]) == columns.split()
+
+
 @pytest.mark.parametrize("has_numbers", [True, False])
 def test_position_alone_keeps_the_exclusion(people, has_numbers):
     source = connectors.postgres(people.url, "t", exclude="t.password")
