@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
+from streamlog.client.consuming.consumer import keep_resent_copies
+
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record, TopicPartition
@@ -15,6 +17,6 @@ def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Genera
     with cluster.consumer(
         isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
     ) as consumer:
-        consumer.assign(tp)
+        keep_resent_copies(consumer).assign(tp)  # a mirror accounts for every record
         consumer.seek(tp, max(start, consumer.beginning_offsets(tp)[tp]))
         yield from consumer

@@ -280,6 +280,20 @@ def test_each_dead_letter_is_retried_once_across_a_move(cluster: Cluster, other:
     assert [int(job.value) for job in remaining_jobs(other, "jobs")] == list(range(8))
 
 
+def test_retried_job_that_is_unfinished_moves_with_its_queue(cluster: Cluster, other: Cluster) -> None:
+    send(cluster, "jobs", range(1))
+    cluster.share_group("jobs", ["jobs"], dead_letters="failed", delivery_count_limit=1).run(
+        lambda job: 1 / 0, stop_at_end=True
+    )
+    retry_failed(cluster, "jobs")
+    with cluster.share_group("jobs", ["jobs"], delivery_count_limit=5).consumer() as consumer:
+        [job] = consumer.poll(10)
+        consumer.acknowledge(job, "release")
+        consumer.commit()
+    streamlog.mirror(cluster, other)
+    assert [job.value for job in remaining_jobs(other, "jobs")] == [b"0"]
+
+
 def test_schemas_move_with_selected_topics(cluster: Cluster, other: Cluster) -> None:
     for subject, kind in (("unrelated-value", "long"), ("shop.Name", "string"), ("in-key", "int")):
         cluster.schemas.register(subject, f'"{kind}"')
