@@ -614,9 +614,13 @@ class BrokerCluster:
             waiter = waiter or self.runtime.waiter()
             waiter.wait(CONTROLLER_POLL_MS)
 
-    def create_partitions(self, name: str, total: int, topic_id: str = "") -> TopicImage:
+    def create_partitions(
+        self, name: str, total: int, topic_id: str = "", assignments: list[list[int]] | None = None
+    ) -> TopicImage:
         self.check_usable()
-        self.ask_controller(api.CreatePartitions(name, total, topic_id=topic_id))
+        numbers = range(len(self.topic(name).partitions))
+        ends = tuple(max(self.replica_end_offsets(name, number).values(), default=0) for number in numbers)
+        self.ask_controller(api.CreatePartitions(name, total, assignments, topic_id, ends))
         return self.topic(name)
 
     def alter_topic(self, name: str, changes: dict[str, str | None], topic_id: str = "") -> TopicImage:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 
 from streamlog._native import speedups
+from streamlog.backends.local.key_order import CHECK_MS, KeyOrder
 from streamlog.backends.local.leaders import Leaders
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.turns.watching import Watcher
@@ -72,6 +73,7 @@ class LocalBackend:
             from streamlog.backends.local.fetch_waiting import FetchGate
 
             self.gate = FetchGate(self.watcher, engine.clock, config)
+        self._key_order = KeyOrder(cluster, engine)
         self._matched: tuple[tuple[int, Pattern[str]] | None, tuple[str, ...]] = (None, ())
         # The C fast path for `_fetch_ready`, used while a full partition fetch still fits in
         # `fetch_max_bytes`.
@@ -100,6 +102,7 @@ class LocalBackend:
             partition = self._cluster.any_replica(*tp)  # reading starts once there is a leader
         assigned = AssignedPartition(tp, partition)
         assigned.traffic = self._engine.traffic
+        self._key_order.on_assignment()
         assigned.watch = self.watcher.watch(partition, assigned)
         return assigned
 
@@ -109,6 +112,7 @@ class LocalBackend:
             self.watcher.unwatch(assigned.watch)
             assigned.watch = None
         self._leaders.leaderless.pop(assigned, None)  # otherwise it would be read once it has a leader
+        self._key_order.on_assignment()
 
     def seek(self, assigned: AssignedPartition, offset: int) -> None:
         """Move a partition's position to `offset`.
@@ -117,14 +121,17 @@ class LocalBackend:
         """
         # Mark first, so that an interrupt causes a needless fetch and not a missed one.
         self.fetch_again(assigned)
+        self._key_order.on_moved()
         assigned.seek(offset)
         self.watcher.wake()
 
     def pause(self, partitions: Collection[AssignedPartition]) -> None:
-        """Do nothing, because `fetch` skips paused partitions."""
+        """Note that other partitions no longer wait for these. `fetch` skips them by itself."""
+        self._key_order.on_moved()
 
     def resume(self, partitions: Collection[AssignedPartition]) -> None:
         """Mark the partitions so that they are fetched again."""
+        self._key_order.on_moved()
         for assigned in partitions:
             self.fetch_again(assigned)
         self.watcher.wake()
@@ -163,6 +170,7 @@ class LocalBackend:
             if (
                 fields is None
                 and self._fast_fetch is not None
+                and not self._key_order.awaited  # C does not know the limits
                 and self.fetched_bytes <= self._fast_fetch_bytes_max
             ):
                 found: AssignedPartition | None = self._fast_fetch(0)
@@ -188,7 +196,11 @@ class LocalBackend:
         nothing was fetched.
         """
         leaders = self._leaders
-        if leaders.leaderless or leaders.version_seen != self._cluster.leaders_version:
+        if (
+            leaders.leaderless
+            or leaders.version_seen != self._cluster.leaders_version
+            or self._key_order.awaited
+        ):
             return None
         found: list[Record] | AssignedPartition | None = self._fast_fetch(count_max)  # type: ignore[misc]
         if type(found) is AssignedPartition:
@@ -312,6 +324,8 @@ class LocalBackend:
         elif leaders.version_seen or leaders.rack is not None:
             # Readers of the old leader are not notified of a leader change.
             timeouts_ms.append(LEADER_CHANGE_CHECK_MS)
+        if self._key_order.awaited:
+            timeouts_ms.append(CHECK_MS)
         if engine.offsets.unresolved(engine.assigned):
             timeouts_ms.append(RESET_RETRY_MS)
         held_ms = None if self.gate is None else self.gate.left_ms()
@@ -335,6 +349,7 @@ class LocalBackend:
 
         membership = Membership(self._brokers, self._config, self.watcher, assignment)
         self._brokers.heartbeats.add(membership)
+        self._engine.before_delivery = self._key_order.update
         return membership
 
     def offset_commit(self, offsets: Offsets) -> OffsetCommit:

@@ -236,7 +236,7 @@ class MetadataLog(RequestHandler):
                 reply = created
             case api.CreatePartitions():
                 grown = topic_changes.decide_add_partitions(
-                    self.image, request.name, request.total, request.assignments
+                    self.image, request.name, request.total, request.assignments, request.end_offsets
                 )
                 records = [grown]
                 reply = grown

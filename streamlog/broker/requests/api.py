@@ -135,6 +135,7 @@ class CreatePartitions(msgspec.Struct, frozen=True):
     assignments: list[list[int]] | None = None
     """The replicas of each new partition. If None, they are spread over the brokers."""
     topic_id: str = ""
+    end_offsets: tuple[int, ...] = ()
 
 
 class AlterTopicConfig(msgspec.Struct, frozen=True):

@@ -88,7 +88,7 @@ class AssignedPartition:
         "watch", "position", "fetch_offset", "buffer", "next_index", "paused", "end_offset",
         "is_in_doubt", "lag_end", "committed_position", "reset_position", "is_resetting", "uncommitted_from",
         "traffic", "fetched_bytes", "next_fetch_bytes",
-        "epochs", "epochs_end", "kept", "read_end",
+        "epochs", "epochs_end", "kept", "limit", "read_end",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, partition: Partition) -> None:
@@ -104,6 +104,8 @@ class AssignedPartition:
         self.kept: KeptColumns | None = None
         self.paused = False
         self.end_offset: int | None = None
+        # The offset from which records wait for other partitions, because the topic has grown (`key_order`).
+        self.limit: int | None = None
         # True after a seek past the end of a remote log, until the broker confirms or rejects the offset.
         self.is_in_doubt = False
         self.lag_end = 0
@@ -222,6 +224,8 @@ class AssignedPartition:
             self.lag_end = end
             if self.end_offset is not None and self.end_offset < end:
                 end = self.end_offset  # with `stop_at_end`, do not fetch later records
+            if self.limit is not None and self.limit < end:
+                end = self.limit
             if offset >= end:
                 return False
             next_bytes = self.next_fetch_bytes

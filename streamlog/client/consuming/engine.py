@@ -127,6 +127,12 @@ class ConsumerEngine:
         """
         self.copies_for: str | None = config.group_id or ""
         """The group whose resent copies are delivered, or None to deliver those of all groups."""
+        self.keeps_key_order = True
+        """Whether a group member delivers the records from before a topic's growth before those after it."""
+        self.is_worker = False
+        """Whether the consumer belongs to a run. The members of a run commit, however long their retries take."""
+        self.before_delivery: Callable[[], None] | None = None
+        """Set by a backend that has to check something at the start of each poll of a group member."""
         self.backend = connect(self)
         self._on_close = on_close
         self.caller: int | None = None
@@ -399,6 +405,8 @@ class ConsumerEngine:
         if membership is not None:
             membership.last_poll_ms = now_ms
             membership.advance()
+            if self.before_delivery is not None:
+                self.before_delivery()
 
     def _check_has_source(self) -> None:
         if self.membership is None and not self.assigned:

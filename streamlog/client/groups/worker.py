@@ -252,6 +252,7 @@ class GroupWorker:
         """
         run = self._run
         current_worker.set(self)
+        engine_of(self.consumer).is_worker = True
         while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
             self._must_repeat = False
             run.log.flush_if_due()

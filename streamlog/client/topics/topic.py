@@ -298,7 +298,7 @@ class Topic(PartitionedTopic[K, V]):
         """Increase the number of partitions.
 
         Existing records are not moved, so new records may go to a different partition than earlier records
-        with the same key. A warning is logged if a consumer group has yet to read such earlier records.
+        with the same key. In a directory, consumer groups still receive the earlier records first.
 
         Args:
             total: The new total number of partitions.
@@ -306,11 +306,7 @@ class Topic(PartitionedTopic[K, V]):
         Raises:
             InvalidPartitionsError: `total` is not greater than the current number.
         """
-        from streamlog.client.topics.backlogs import warn_of_backlogs
-
         self._backend.create_partitions(self.name, total)
-        if self._cluster is not None:
-            warn_of_backlogs(self._cluster, self.name)
 
     def to_arrow(
         self,

@@ -151,6 +151,8 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     partitions: tuple[PartitionImage, ...]
     original: TopicSettings | None = None
     """The settings that the topic was created with, if it has been altered since. Kafka does not keep them."""
+    growths: tuple[tuple[int, ...], ...] = ()
+    """For each time that partitions were added, the end offsets that the earlier partitions had. Kafka has none."""
 
     @property
     def settings(self) -> TopicSettings:
@@ -242,6 +244,8 @@ class PartitionsAdded(msgspec.Struct, frozen=True, tag="partitions", array_like=
     first_log_id: int
     assignments: list[list[int]]
     inactive: list[int] = []
+    end_offsets: tuple[int, ...] = ()
+    """The end of each existing partition, if that is known."""
 
 
 class PartitionChange(msgspec.Struct, frozen=True, array_like=True):
@@ -303,6 +307,8 @@ class ImageCheckpoint(msgspec.Struct, frozen=True, tag="image", array_like=True)
     scram_credentials: list[ScramCredential] = []
     originals: dict[str, TopicSettings] | None = None
     """The original settings of altered topics, by name. Older checkpoints lack the field."""
+    growths: dict[str, tuple[tuple[int, ...], ...]] = {}
+    """The `growths` of the topics that have any, by name."""
 
 
 MetadataRecord = Union[  # noqa: UP007
@@ -465,7 +471,8 @@ class ClusterImage:
         if image is None or any(p.log_id == record.first_log_id for p in image.partitions):
             return
         grown = image.partitions + _new_partitions(record.first_log_id, record.assignments, record.inactive)
-        self.topics[record.name] = image.altered(partitions=grown)
+        growths = (*image.growths, record.end_offsets) if any(record.end_offsets) else image.growths
+        self.topics[record.name] = image.altered(partitions=grown, growths=growths)
         self.next_log_id = max(self.next_log_id, record.first_log_id + len(record.assignments))
 
     def _apply_partitions_changed(self, record: PartitionsChanged) -> None:
@@ -500,7 +507,10 @@ class ClusterImage:
         self.topics, self.topic_names = {}, {}
         originals = record.originals or {}
         for name, topic_id, config, partitions in record.topics:
-            self._put_topic(TopicImage(name, topic_id, config, tuple(partitions), originals.get(name)))
+            growths = record.growths.get(name, ())
+            self._put_topic(
+                TopicImage(name, topic_id, config, tuple(partitions), originals.get(name), growths)
+            )
 
     def checkpoint(self) -> ImageCheckpoint:
         """Return the image as one record that reproduces it when applied to an empty image."""
@@ -519,6 +529,7 @@ class ClusterImage:
             [ClientQuotas(*entity, limits) for entity, limits in self.client_quotas.items()],
             list(self.scram_credentials.values()),
             {name: topic.original for name, topic in self.topics.items() if topic.original is not None},
+            {name: topic.growths for name, topic in self.topics.items() if topic.growths},
         )
 
     # -- checking --------------------------------------------------------------------------------------------

@@ -134,11 +134,16 @@ def decide_create_topic(
 
 
 def decide_add_partitions(
-    image: ClusterImage, name: str, total: int, assignments: Sequence[Sequence[int]] | None = None
+    image: ClusterImage,
+    name: str,
+    total: int,
+    assignments: Sequence[Sequence[int]] | None = None,
+    end_offsets: Sequence[int] = (),
 ) -> PartitionsAdded:
     """Return the record that grows a topic to `total` partitions, keeping its replication factor.
 
     `assignments` lists the replicas of each new partition. By default they are spread over the brokers.
+    `end_offsets` are those of the existing partitions, which consumer groups need to keep each key's order.
 
     Raises UnknownTopicOrPartitionError, InvalidPartitionsError (`total` is not an increase),
     InvalidRequestError (internal topic), PolicyViolationError (event store), InvalidReplicaAssignmentError or
@@ -188,6 +193,7 @@ def decide_add_partitions(
         image.next_log_id,
         replica_lists,
         _inactive_in(image, name, replica_lists, first_number=current_count),
+        (*end_offsets, *[0] * current_count)[:current_count],  # another request may have just added some
     )
 
 

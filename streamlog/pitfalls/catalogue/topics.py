@@ -6,11 +6,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
-        "partitions-added-with-lag",
-        "Partitions were added while a group was behind, so a key's new records can overtake its backlog.",
-        "If the order of a key's records matters, stop the producers until the group's lag is 0.",
-    ),
-    Pitfall(
         "description-unavailable",
         "A topic's description or a subject of its schemas cannot be read or stored. Its formats, column types and "
         "kind are then inferred, or versions of its schemas are not compared.",

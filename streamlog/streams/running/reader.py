@@ -116,6 +116,7 @@ class InputReader:
             config={"fetch.max.wait.ms": FETCH_WAIT_MS} if timing.merged else None,
         )
         keep_resent_copies(self.consumer)  # the engine skips them itself, and commits past them
+        engine_of(self.consumer).keeps_key_order = False  # it repartitions such a topic, and merges by time
 
     def _hold_tables(self, assigned: list[TopicPartition]) -> None:
         inputs = [tp for tp in assigned if tp.topic not in self._timing.moves]

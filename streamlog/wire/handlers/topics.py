@@ -159,7 +159,7 @@ def create_partitions(exchange: Exchange) -> Message:
             if exchange.message["validate_only"]:
                 check_new_partitions(exchange.cluster.metadata, create)
             else:
-                exchange.cluster.ask_controller(create)
+                exchange.cluster.create_partitions(name, create.total, assignments=replica_lists)
         except StreamlogError as error:
             message = error_messages.for_create_partitions(error, topic, exchange.cluster)
             results.append(_failed(error, message, name=name))

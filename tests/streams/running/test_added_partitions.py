@@ -45,7 +45,7 @@ def test_totals_and_final_windows_continue_without_their_input(cluster, before, 
     )
     for topic in ("hours", "shifts"):
         assert [total for _, total in written(cluster, topic)] == [11] * 24
-    assert list(warned()) == ["partitions-added-with-lag"]
+    assert not warned()
 
 
 def test_windows_that_were_closed_when_idle_are_not_emitted_again(cluster):
