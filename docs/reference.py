@@ -127,7 +127,8 @@ def options_table(role: str) -> Iterator[str]:
             topic_defaults.append(f"| `{option.name}`{marks} | `{option.dotted}` | {topic_option[1]} |")
             continue
         default = f"`{format_default(option.default)}`"
-        if option.name in KAFKA_DEFAULTS or option.dotted == "share.heartbeat.interval.ms":
+        differs = option.name in KAFKA_DEFAULTS and option.dotted != "share.isolation.level"
+        if differs or option.dotted == "share.heartbeat.interval.ms":
             default = f"**{default}**"
         dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
         allowed = option.allowed.replace('"none", ', "") if role == "share group" else option.allowed

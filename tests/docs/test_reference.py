@@ -141,7 +141,8 @@ def test_broker_and_partition_state_diagrams() -> None:
 
 
 def test_every_changed_default_is_in_the_table_of_differences() -> None:
-    options = {option.name: option for role in reference.STREAMLOG_ONLY for option in config.describe(role)}
+    roles = [role for role in reference.STREAMLOG_ONLY if not role.startswith("share")]
+    options = {option.name: option for role in roles for option in config.describe(role)}
     table = {cells[0].strip("`"): cells for cells in rows("differences-from-kafka.md") if len(cells) == 4}
     for name, kafka_default in reference.KAFKA_DEFAULTS.items():
         assert options[name].default != kafka_default, f"{name} no longer differs from Kafka's default"

@@ -50,7 +50,9 @@ def topic(cluster: Cluster, name: str) -> Held:
                 "replicas": list(partition.replicas),
                 "log start offset": partition.log_start_offset,
                 "high watermark": partition.high_watermark,
-                "records": [shown(record) for record in partition.read(0, 1000)],
+                "records": [
+                    shown(record) for record in partition.read(0, 1000, isolation_level="read_uncommitted")
+                ],
                 "committed": committed(cluster, partition.topic_partition),
             }
             for partition in found

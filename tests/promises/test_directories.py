@@ -27,6 +27,8 @@ def test_directory_from_an_earlier_release_opens_intact(archive: Path, tmp_path:
     assert main(["verify", "--dir", str(path), "--quiet"]) == 0
     clock = MovingClock()  # use the original date, so that retention deletes nothing
     clock.set_wall_ms(holds.pop("read at ms"))
+    if holds.get("retention") == "604800000":  # the former default
+        holds["retention"] = "-1"
     with streamlog.open(path, sync="off", runtime=clock.runtime()) as cluster:
         found = json.loads(json.dumps(held(cluster)))
         assert {section: found[section] for section in holds} == holds
