@@ -31,7 +31,10 @@ READABLE = {
     "enum_for_text": (str, Status.PAID),
     "tuple_for_list": (list[int], (1, 2)),
     "dict_for_class": (Line, {"product": "tea", "price": "9.50"}),
-    "decimal_for_any": (Any, Decimal("9.50")),
+    "decimal_for_any": (
+        Any,
+        "9.50",
+    ),  # The archives have a Decimal, which is now rejected, with the same bytes.
 }
 """For each field, its declared type and the value that is written."""
 
