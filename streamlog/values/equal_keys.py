@@ -66,7 +66,15 @@ def _of_all(identify: Callable[[bytes], bytes], keys: Keys) -> Keys:
 
 
 def _of_texts(parse: Callable[[str], object], is_plain: Callable[[bytes], object], keys: Keys) -> Keys:
+    if parse is int and _are_plain_integers(keys):
+        return keys
     return keys if all(map(is_plain, filter(None, keys))) else _of_all(partial(_of_text, parse), keys)
+
+
+def _are_plain_integers(keys: Keys) -> bool:
+    """Check a batch of the usual keys several times faster than the pattern can. A false result proves nothing."""
+    joined = b",%b," % b",".join(filter(None, keys))
+    return not joined.translate(None, b",0123456789") and joined.count(b",0") == joined.count(b",0,")
 
 
 def _of_text(parse: Callable[[str], object], key: bytes) -> bytes:

@@ -25,7 +25,7 @@ from contextlib import closing, suppress
 from datetime import datetime
 from functools import cache
 from importlib import import_module
-from itertools import chain
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -44,7 +44,7 @@ from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
 from streamlog.client.reading.completed_rows import with_added_columns
 from streamlog.client.reading.duplicates import without_duplicates
-from streamlog.client.reading.latest import LatestRecords, selected
+from streamlog.client.reading.latest import LatestRecords, selected_records
 from streamlog.client.reading.log_follower import LogFollower, Span
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.reading.topic_types import TopicTypes
@@ -85,8 +85,8 @@ _ADVICE: Final = {
 }
 _decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
-Newest = dict[int, dict[bytes | None, int]]
-"""The offset of each row, by partition and key."""
+Newest = dict[int, dict[int, bytes]]
+"""The key of each row, by partition and offset."""
 """For each partition, the offsets of the records that are the latest for their key and have a value."""
 
 
@@ -213,8 +213,7 @@ class TopicView:
         parts = list(self._parts())
         self._find_schemas(parts, keeps_arrays=not self._latest)
         if self._latest:
-            newest = self._newest(parts)
-            parts = [kept for part in parts if (kept := self._take_rows(part, newest))]
+            parts = list(filter(None, self._rows(parts, self._newest(parts))))
         blocks = list(map(self._promoted, parts, self._observed(lambda: parts, len(parts))))
         table = self._arrow.concat_tables([self._schema.empty_table(), *blocks])
         return self._flat(table, list(chain.from_iterable(part.headers or () for part in parts)))
@@ -252,7 +251,7 @@ class TopicView:
             latest.add(part, [value is not None for value in part.values or ()], keys, identities=keys)
         return {
             partition: {
-                key: offset
+                offset: key
                 for offset, time, _, has_value, key in entries
                 if has_value and time not in self._expired
             }
@@ -262,28 +261,40 @@ class TopicView:
     def _identities(self, part: Columns) -> Sequence[bytes | None]:
         return (self._registered and self._registered.identities(part)) or part.keys or []
 
-    def _take_rows(self, part: Columns, newest: Newest) -> Columns:
-        """Return the records that are rows, and remove their keys from `newest`.
-
-        If compaction has removed a row since `newest` was computed, the next record of its key takes its place.
-        """
-        rows = newest.get(part.partition, {})
-        indexes = []
-        for index, (key, offset) in enumerate(zip(self._identities(part), part.offsets, strict=True)):
-            if key in rows and rows[key] <= offset:
-                del rows[key]
-                indexes.append(index)
-        values = part.values or []
-        return selected(part, [index for index in indexes if values[index] is not None])
+    def _rows(self, parts: Iterable[Columns], newest: Newest) -> Iterator[Columns]:
+        """Keep the records that are rows. If compaction has removed one since, its key's next record replaces it."""
+        unread = {number: dict(rows) for number, rows in newest.items()}
+        offsets_by_key: dict[int, dict[bytes | None, int]] = {}
+        for part in parts:
+            rows = unread.get(part.partition, {})
+            _, end = self._ranges.get(TopicPartition(part.topic, part.partition), (0, 0))
+            if part.offsets[-1] < end:
+                keys = map(rows.pop, part.offsets, repeat(None))
+                yield selected_records(part, [key is not None for key in keys])
+                continue
+            if part.partition not in offsets_by_key:
+                offsets_by_key[part.partition] = {key: offset for offset, key in rows.items()}
+            missing = offsets_by_key[part.partition]
+            mask = []
+            for key, offset, value in zip(
+                self._identities(part), part.offsets, part.values or (), strict=True
+            ):
+                is_next = key in missing and missing[key] <= offset
+                if is_next:
+                    del missing[key]
+                mask.append(is_next and value is not None)
+            yield selected_records(part, mask)
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
         for part in self._parts(newest):
             yield from self._flat(self._promoted(part, self._convert(part)), part.headers or ()).to_batches()
 
     def _parts(self, newest: Newest | None = None) -> Iterator[Columns]:
+        return self._records() if newest is None else self._rows(self._records(), newest)
+
+    def _records(self) -> Iterator[Columns]:
         if not (self._ranges or self._later):
             return
-        unread = newest and {number: dict(rows) for number, rows in newest.items()}
         with self._make_consumer() as consumer:
             for part in self._whole(self._read(consumer)):
                 if self._skips_resent:
@@ -295,7 +306,7 @@ class TopicView:
                     part = with_converted_imports(part, self._imported)
                 if self._text_keys is not None:
                     part = with_converted_keys(part, self._text_keys)
-                yield part if unread is None else self._take_rows(part, unread)
+                yield part
 
     def _whole(self, parts: Generator[Columns, None, None]) -> Iterator[Columns]:
         if self._cluster is None or self._views is None:
