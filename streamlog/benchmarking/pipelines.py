@@ -157,8 +157,7 @@ class Applications(Pipeline):
         self._programs: list[RunnableProgram] = []
         for program in self._originals:
             state_dir = None if program.options.state_dir is None else str(directory / "state")
-            # A backlog needs read_committed; see `Driver`.
-            options = replace(program.options, state_dir=state_dir, isolation_level="read_committed")
+            options = replace(program.options, state_dir=state_dir)
             if not options.exactly_once:
                 options = replace(options, output_acks=self._acks)
             self._programs.append(stack.enter_context(program.substituted(cluster, options)))

@@ -137,7 +137,6 @@ class Streams(SuggestsNames):
         self.name = name
         options = Options(
             exactly_once=exactly_once,
-            isolation_level="read_committed",
             on_error=on_error,
             dead_letters=name_of(dead_letters),
             commit_interval_ms=in_unit_of("ms", commit_interval_ms),

@@ -49,7 +49,6 @@ class Options(Struct, frozen=True, kw_only=True):
     """The validated options of an application. See `Streams` for their meanings."""
 
     exactly_once: bool
-    isolation_level: str
     on_error: OnError
     dead_letters: str | None
     commit_interval_ms: int

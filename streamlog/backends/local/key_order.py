@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.broker.partitions.reading import end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, read_block
@@ -24,7 +24,7 @@ from streamlog.errors import OffsetOutOfRangeError, StreamlogTimeoutError, Unkno
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
+    from streamlog.client.backend import LogBackend, WritableBackend
     from streamlog.client.consuming.assigned_partition import AssignedPartition
     from streamlog.client.consuming.engine import ConsumerEngine
 
@@ -72,7 +72,7 @@ class KeyOrder:
         Raises:
             StreamlogTimeoutError: Another member has committed nothing for `max_poll_interval_ms`.
         """
-        version = self._cluster.metadata_version
+        version = cast("WritableBackend", self._cluster).metadata_version
         if version != self._version:
             self._load_growths()
             self._version = version

@@ -236,23 +236,11 @@ class AssignedPartition:
             stop = end
             if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
                 aborted, stop = aborted_in_read(partition, snapshot, offset, end, bytes_max)
-            if partition.producers is None:
-                group_id = None  # copies are written in transactions, and this log has never had one
             arguments = snapshot, partition.log_id, *self.tp, offset, stop, bytes_max, check_crcs, aborted
-            records: Any
-            if fields is None:
-                records, next_offset, size_bytes = read_records(*arguments)
-                if group_id is not None and any(map(_headers_of, records)):
-                    records = [
-                        own for own in records if not is_copy_for_other(own.topic, own.headers, group_id)
-                    ]
-            else:
-                from streamlog.storage.columns import read_columns
-
-                read = fields if group_id is None or "headers" in fields else fields | {COPY_HEADERS}
-                records, next_offset, size_bytes = read_columns(*arguments, read)
-                if group_id is not None and records and records.headers is not None:
-                    records = _without_copies(records, group_id, read == fields)
+            # Copies are written in transactions, so a log that has never had one needs no search.
+            records, next_offset, size_bytes = _read(
+                arguments, fields, None if partition.producers is None else group_id
+            )
         except OffsetOutOfRangeError as error:
             meters.fetch_failed(error)
             raise
@@ -389,16 +377,29 @@ class AssignedPartition:
         self.next_index = 0
 
 
-def _without_copies(columns: Columns, group_id: str, keeps_headers: bool) -> Columns:
-    """Return columns without the resent copies for other groups."""
+def _read(
+    arguments: tuple[Any, ...], fields: Fields | None, group_id: str | None
+) -> tuple[Any, int | None, int]:
+    """Call `read_records` or `read_columns`, and leave out the resent copies for other groups than `group_id`."""
+    if fields is None:
+        records, next_offset, size_bytes = read_records(*arguments)
+        if group_id is not None and any(map(_headers_of, records)):
+            records = [own for own in records if not is_copy_for_other(own.topic, own.headers, group_id)]
+        return records, next_offset, size_bytes
     from streamlog.columns import selected_records
+    from streamlog.storage.columns import read_columns
 
-    every = columns.headers or ()
-    if any(headers[-1][0] == TOPIC for headers in filter(None, every)):
-        columns = selected_records(
-            columns, [not is_copy_for_other(columns.topic, own, group_id) for own in every]
-        )
-    return columns if keeps_headers else msgspec.structs.replace(columns, headers=None)
+    read = fields if group_id is None or "headers" in fields else fields | {COPY_HEADERS}
+    part: Any
+    part, next_offset, size_bytes = read_columns(*(*arguments, read))
+    if group_id is not None and part and part.headers is not None:
+        if any(headers[-1][0] == TOPIC for headers in filter(None, part.headers)):
+            part = selected_records(
+                part, [not is_copy_for_other(part.topic, own, group_id) for own in part.headers]
+            )
+        if read != fields:
+            part = msgspec.structs.replace(part, headers=None)
+    return part, next_offset, size_bytes
 
 
 def read_block(

@@ -30,9 +30,7 @@ def lookup_contexts(
         plan = Subtopology(0, 1, [], {}, {})
         return Task(plan, 0, faults, None, None, timing, lambda task, node, operate: operate, resent, {})
 
-    rereader = Rereader(
-        cluster, program.options.isolation_level, new_task, reader.prepared, reader.consumer.note_alive
-    )
+    rereader = Rereader(cluster, new_task, reader.prepared, reader.consumer.note_alive)
     return {
         node: LookupContext(node, rereader, timing, lambda: reader.first_written_ms)
         for node in program.topology.nodes

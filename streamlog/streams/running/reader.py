@@ -107,7 +107,6 @@ class InputReader:
         self._group = cluster.consumer_group(program.name, list(timing.readers))
         self.consumer = self._group.consumer(
             enable_auto_commit=False,
-            isolation_level=program.options.isolation_level,
             auto_offset_reset="earliest",
             partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
             on_assigned=self._hold_tables if until is None else None,

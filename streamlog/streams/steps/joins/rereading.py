@@ -50,7 +50,6 @@ class Rereader:
     def __init__(
         self,
         cluster: Cluster,
-        isolation_level: str,
         new_task: Callable[[Faults], Task],
         prepared: Callable[[list[Columns]], list[Columns]],
         note_alive: Callable[[], None],
@@ -59,7 +58,6 @@ class Rereader:
 
         Args:
             cluster: The cluster that the engine runs on.
-            isolation_level: That of the application.
             new_task: Creates a task without steps, which is never committed.
             prepared: Converts records to the form that the steps expect.
             note_alive: Keeps the engine in its group during a long read.
@@ -67,7 +65,6 @@ class Rereader:
         self.cluster = cluster
         self.new_task = new_task
         self.prepared = prepared
-        self._isolation_level = isolation_level
         self._note_alive = note_alive
 
     def consumer(self) -> Consumer:
@@ -75,7 +72,7 @@ class Rereader:
         consumer = self.cluster.consumer(
             enable_auto_commit=False,
             auto_offset_reset="earliest",
-            config={"isolation.level": self._isolation_level, "fetch.max.wait.ms": FETCH_WAIT_MS},
+            config={"fetch.max.wait.ms": FETCH_WAIT_MS},
         )
         return keep_resent_copies(consumer)
 
