@@ -30,7 +30,7 @@ Not implemented: racks, directories.
 # to each start.
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, Union
+from typing import TYPE_CHECKING, Any, Final, Union
 
 import msgspec
 
@@ -45,6 +45,9 @@ from streamlog.core.cluster.access_records import (
     fold_quotas,
 )
 from streamlog.errors import UnknownTopicOrPartitionError
+
+if TYPE_CHECKING:
+    from streamlog.config import ClusterConfig
 
 FIRST_LOG_ID: Final = 16
 """The first log id for partitions. Lower ids are reserved for values that apply to the whole store."""
@@ -157,6 +160,12 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     @property
     def settings(self) -> TopicSettings:
         return TopicSettings(len(self.partitions), len(self.partitions[0].targets), self.config)
+
+    def overrides(self, cluster: "ClusterConfig") -> dict[str, str]:
+        """Return the options that replace the defaults for topics. The transaction log has its own minimum ISR."""
+        if self.name != TRANSACTION_STATE_TOPIC:
+            return self.config
+        return {"min.insync.replicas": str(cluster.transaction_state_log_min_isr), **self.config}
 
     def partition(self, number: int) -> PartitionImage:
         """Return a partition's metadata. Raises UnknownTopicOrPartitionError."""
