@@ -73,6 +73,8 @@ QUERIES = {
         FROM (SELECT shop, COUNT(*) AS n, MAX(wait) AS wait FROM repairs GROUP BY shop) GROUP BY n""",
     "TABLE slow": "SELECT shop, COUNT(*) AS n FROM repairs WHERE wait > 'PT2S' GROUP BY shop",
     "TABLE overdue": "SELECT shop, MAX(wait) AS wait FROM machines GROUP BY shop",
+    "TABLE hourly_waits": """SELECT shop, MAX(wait) AS wait
+        FROM (SELECT shop, MAX(wait) AS wait FROM repairs WINDOW TUMBLING (SIZE 1 HOUR) GROUP BY shop) GROUP BY shop""",
     "STREAM repaired": "SELECT r.n, m.shop FROM repairs r JOIN machines m ON r.machine = m.key",
     "STREAM repeated": """SELECT a.n, b.n AS other FROM repairs a JOIN repairs b WITHIN 1 HOUR
         ON a.machine = b.machine""",
@@ -81,6 +83,8 @@ QUERIES = {
 INTERRUPTED = {
     "TABLE held_times": "SELECT at, admitted(COUNT(*)) AS n FROM sales GROUP BY at",
     "TABLE held_waits": "SELECT shop, admitted(COUNT(*)) AS n, MAX(wait) AS wait FROM repairs GROUP BY shop",
+    "TABLE held_members": """SELECT shop, admitted(COUNT(*)) AS n, MIN(wait) AS wait, ARG_MAX(n, wait) AS last
+        FROM machines GROUP BY shop RETENTION 1 DAY""",
     "TABLE held_weights": "SELECT shop, admitted(COUNT(*)) AS n, SUM(weight) AS total FROM stock GROUP BY shop",
 }
 """Queries that fail after their repartition topic in round 1, and so leave its partial aggregates there."""

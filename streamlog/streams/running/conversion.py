@@ -1,6 +1,6 @@
 """Convert the state of a program whose steps compute differently than when they built it. Its input is not read.
 
-    an aggregate of a stream       each state, and each partial that waits in its repartition topic, is converted
+    an aggregation                 each state, and each partial that waits in its repartition topic, is converted
     a store that follows tables    if its contents could differ, it is computed from the stored rows of those tables,
                                    because it must retract exactly what it has added
 
@@ -40,13 +40,14 @@ from streamlog.streams.rows.topology import (
     stores_topic,
 )
 from streamlog.streams.running.planning import deployment_of
+from streamlog.streams.steps.aggregates.members import Members, OfSorted, sorted_members
 from streamlog.streams.steps.aggregates.partial_codec import PartialCodec
 from streamlog.streams.steps.materialize import kept
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
-from streamlog.streams.tasks.store import MEMBER_MARK, split_key
+from streamlog.streams.tasks.store import MEMBER_MARK, Store, split_key, windowed_keys
 from streamlog.streams.tasks.store_signatures import UNFINISHED, stored_entries
 
 if TYPE_CHECKING:
@@ -71,6 +72,8 @@ class Converter(Protocol):
     """Whether `converted` gives the right states."""
     may_change_values: bool
     """Whether it can change them although the signature is the same."""
+    of_members: dict[int, Callable[[Any], Any]]
+    """The conversion of the values of some aggregates over a table, by position. `converted` leaves those alone."""
 
     def converted(self, key: bytes, state: AggregateState) -> AggregateState:
         """Return the current form of a group's state or partial."""
@@ -234,10 +237,10 @@ class _Step:
                 metadata = TimeProgress(clocks=clocks).encode() if clocks else ""
                 offsets[partition.topic_partition] = OffsetAndMetadata(partition.high_watermark, metadata)
 
-    # -- aggregates of streams -------------------------------------------------------------------------------
+    # -- aggregations ----------------------------------------------------------------------------------------
 
     def _converted(self, name: str, contents: Contents) -> Contents:
-        """Return the entries of an aggregation in their current form. Members stay as they are."""
+        """Return the entries of an aggregation in their current form."""
         spec, _ = self._program.topology.stores[name]
         format, convert = spec.format.exact, self._converters[name].converted
 
@@ -251,13 +254,45 @@ class _Step:
 
         if isinstance(spec.windows, KeyWindows):
             contents = {number: _live(without_lists(entries)) for number, entries in contents.items()}
-        return {
+        converted: Contents = {
             number: {
                 key: (data if key.startswith(MEMBER_MARK) or not data else of_entry(key, data), time)
                 for key, (data, time) in entries.items()
             }
             for number, entries in contents.items()
         }
+        for entries in converted.values():
+            for position in self._converters[name].of_members:
+                self._convert_members(name, position, entries)
+        return converted
+
+    def _convert_members(self, name: str, position: int, entries: Entries) -> None:
+        """Replace the sorted values of one aggregate over a table, and the results that are read from them."""
+        spec, part = self._program.topology.stores[name][0], self._program.aggregates[name].parts[position]
+        assert isinstance(part, OfSorted)
+        format, member_format = spec.format.exact, Store(name, spec.format).members.format
+        stored = {
+            key: member_format.decode_one(data)
+            for key, (data, _) in entries.items()
+            if key.startswith(MEMBER_MARK)
+        }
+        groups: dict[tuple[bytes, int | None], list[Any]] = {}
+        for key, group, values in sorted_members(stored, position):
+            del entries[key]
+            start_ms = None if spec.windows is None else split_key(key)[1]
+            groups.setdefault((group, start_ms), []).extend(
+                map(self._converters[name].of_members[position], values)
+            )
+        for (group, start_ms), values in groups.items():
+            (key,) = windowed_keys([group], start_ms)
+            data, time = entries[key]
+            state, members = list(format.decode_one(data)), Members(Store(name, format), None, [group])
+            (state[position],) = part.updated(members, position, [None], [values], None)
+            entries[key] = format.encode_one(state), time
+            for own, member in zip(
+                windowed_keys(list(members.changed), start_ms), members.changed.values(), strict=True
+            ):
+                entries[own] = member_format.encode_one(member), time
 
     def _waiting_partials(self, name: str, topic: str) -> list[tuple[str, int, ChangelogRecords]]:
         """Return the unprocessed records of an aggregation's repartition topic in their current form."""
@@ -265,7 +300,10 @@ class _Step:
         codec = PartialCodec(aggregates)
 
         def convert(key: bytes, partial: AggregateState) -> AggregateState:
-            return with_decimals(aggregates, self._converters[name].converted(key, partial))
+            partial = self._converters[name].converted(key, partial)
+            for position, of_value in self._converters[name].of_members.items():
+                partial[position] = partial[position] and list(map(of_value, partial[position]))
+            return with_decimals(aggregates, partial)
 
         earlier = self._manifest.partials.get(self._cluster.topic(topic).topic_id, [])
         batches = []

@@ -36,6 +36,7 @@ class StateConverter:
     Attributes:
         is_possible: False if a state lacks something that only the rows of its group have.
         may_change_values: Whether states can need a conversion although the signature is the same.
+        of_members: Over a table, the conversion of the values that each aggregate has, by its position.
     """
 
     def __init__(self, aggregates: Aggregates, signature: str) -> None:
@@ -56,11 +57,12 @@ class StateConverter:
             if name.startswith("a") and functions.get(name, part.name) != part.name
         }
         """The aggregates that now have another kind of state, such as the exact sums of a table."""
-        self._forms = {
-            name: convert
-            for name, call in zip(names, self._groups.calls, strict=False)
-            if (convert := _comparable(call.arguments, self._parts[name].holds == 2))
-        }
+        converts = {position: _comparable(call.arguments) for position, call in enumerate(self._groups.calls)}
+        forms_by_position = {position: convert for position, convert in converts.items() if convert}
+        self.of_members = forms_by_position if aggregates.is_table else {}
+        self._forms = (
+            {} if aggregates.is_table else {names[at]: convert for at, convert in forms_by_position.items()}
+        )
         self._numbers = {
             name: _without_floats if isinstance(self._parts[name], TypedAggregate) else _as_decimals
             for name, call in zip(names, self._groups.calls, strict=False)
@@ -73,16 +75,15 @@ class StateConverter:
         }
         """The aggregates of decimals whose states can have them in another form."""
         self.may_change_values = bool(self._numbers)
-        self.is_possible = not self._replaced and not (aggregates.is_table and self._forms)
+        self.is_possible = not self._replaced
 
     def converted(self, key: bytes, state: AggregateState) -> AggregateState:
         """Return the current form of a group's state or partial."""
         parts = self._by_name(key, state)
         for name, convert in self._forms.items():
-            if parts[name] is not None:
-                parts[name] = convert(parts[name])
-                if self._parts[name].holds == 2:  # such as TOPK, whose values are sorted
-                    parts[name] = self._parts[name].gather(parts[name])
+            part, old = self._parts[name], parts[name]
+            if old is not None:  # The values of a list, as for TOPK, must be sorted again.
+                parts[name] = part.gather(list(map(convert, old))) if part.holds == 2 else convert(old)
         for name, convert in self._numbers.items():
             parts[name] = convert(parts[name])
         return self._state(parts)
@@ -122,8 +123,8 @@ def _as_decimals(state: AggregateState) -> AggregateState:
     return [forms.decimal_of(value) if isinstance(value, str) else value for value in state]
 
 
-def _comparable(arguments: Sequence[syntax.Expression], is_list: bool) -> Callable[[Any], Any] | None:
-    """Return the function that gives a state the forms of an aggregate's arguments, if they have any."""
+def _comparable(arguments: Sequence[syntax.Expression]) -> Callable[[Any], Any] | None:
+    """Return the function that gives the arguments of an aggregate their comparable forms, if they have any."""
     converts = list(map(_form, arguments))
     if not any(converts):
         return None
@@ -136,7 +137,7 @@ def _comparable(arguments: Sequence[syntax.Expression], is_list: bool) -> Callab
         ]
         return found if len(converts) > 1 else found[0]
 
-    return (lambda rows: list(map(of_row, rows))) if is_list else of_row
+    return of_row
 
 
 def _form(argument: syntax.Expression) -> Callable[[SqlValue], SqlValue] | None:

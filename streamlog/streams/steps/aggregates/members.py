@@ -128,6 +128,15 @@ def rearranged_members(
     return moved
 
 
+def sorted_members(members: Mapping[bytes, Any], position: int) -> Iterator[tuple[bytes, bytes, list[Value]]]:
+    """Yield the key and the group of each member of an `OfSorted`, and its value once for each row."""
+    head = _head(position)
+    for key, member in members.items():
+        if key.startswith(head):
+            size, _, rest = key[len(head) :].partition(b":")
+            yield key, rest[: int(size)], [member[0]] * member[1]
+
+
 def _head(section: int) -> bytes:
     return b"%b%d:" % (MEMBER_MARK, section)
 
