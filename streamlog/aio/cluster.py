@@ -781,8 +781,7 @@ class Topic(TopicInfo[K, V]):
         return self._make_partition(self._blocking[number].number)
 
     def __iter__(self) -> Iterator[Partition]:
-        self._check_sequence("iteration")
-        return iter(self.partitions)
+        return iter([self._make_partition(partition.number) for partition in self._blocking])
 
     def __contains__(self, item: object) -> bool:
         """Find a partition or a table's key. The operator cannot be awaited, so it blocks the loop; prefer `get`."""
@@ -791,7 +790,7 @@ class Topic(TopicInfo[K, V]):
     @property
     def partitions(self) -> tuple[Partition, ...]:
         """The topic's partitions, in order."""
-        return tuple(map(self._make_partition, range(len(self._image().partitions))))
+        return tuple(self._make_partition(partition.number) for partition in self._blocking.partitions)
 
     async def write(
         self,

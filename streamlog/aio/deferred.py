@@ -17,6 +17,7 @@ from streamlog.aio.missing_await import NeedsAwait
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.producing.awaiting import raise_would_block, reject_asyncio_wait
 from streamlog.client.producing.checks import checked_outgoing
+from streamlog.client.producing.producer import tombstones_of
 from streamlog.client.producing.producer_batch import SendFuture, SentMany, joined
 from streamlog.client.producing.watched_topics import send_outgoing
 from streamlog.record import Record, RecordMetadata
@@ -165,7 +166,7 @@ class SendingColumns(SendingMany):
         records = self._outgoing = checked_outgoing(buffer, *self._columns, is_repeated=self._is_checked)
         producer._serializer.check_bytes(self.destination, records)
         if not self._is_checked:
-            producer._blocking._tombstones.check_all(buffer, records, self._partition)
+            tombstones_of(producer._blocking).check_all(buffer, records, self._partition)
         self._count = len(records.values)
         step = max(1, PORTION_BYTES_MAX * self._count // max(1, records.size_bytes()))
         portions: list[SentMany] = []

@@ -31,7 +31,7 @@ from streamlog.client.groups.processing import (
     collecting_yields,
     handler_call,
 )
-from streamlog.client.groups.worker import NextAttempt, PollEnded
+from streamlog.client.groups.worker import NextAttempt
 from streamlog.errors import InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 from streamlog.runtime.nonblocking import NeedsThread, attempt
@@ -163,15 +163,8 @@ class LoopProcessWorker(ProcessWorker):
 
     async def outputs_of(self, record: Record) -> Outputs:
         """Call the handler, and return its outputs."""
-        try:
-            result = await self._handover.call(partial(_result_of, self._handler, record))
-        except (asyncio.CancelledError, KeyboardInterrupt, SystemExit, GeneratorExit):
-            raise
-        except BaseException:
-            if not self._must_rerun:
-                raise
-            raise PollEnded from None  # a task group wraps it
-        if self._must_rerun:
+        result = await self._handover.call(partial(_result_of, self._handler, record))
+        if self.must_rerun:
             await self._handover.to_thread()  # `_accept` will raise PollEnded, and cannot move to the thread
         if self._handover.is_in_loop:
             try:

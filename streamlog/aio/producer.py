@@ -41,6 +41,7 @@ from streamlog.client.producing.producer import (
     mark_internal,
     not_transactional_error,
     record_serializer_of,
+    tombstones_of,
 )
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.producing.watched_topics import send_outgoing
@@ -304,7 +305,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             return sending
         records = checked_outgoing(backend.buffer_of(topic), *columns)
         self._serializer.check_bytes(destination, records)
-        self._blocking._tombstones.check_all(backend.buffer_of(topic), records, partition)
+        tombstones_of(self._blocking).check_all(backend.buffer_of(topic), records, partition)
         checked = (records.values, records.keys, records.timestamps, records.headers)
         sending = SendingColumns(topic, checked, partition, is_checked=True)
         if self._deferred or backend.is_full or records.size_bytes() > PORTION_BYTES_MAX:

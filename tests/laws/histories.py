@@ -138,7 +138,7 @@ class Shop:
     def widen(self):
         self.reopen()
         for topic in (self.products, self.sales):
-            topic.add_partitions(len(topic) + 1)
+            topic.add_partitions(len(topic.partitions) + 1)
 
     def failover(self):
         broker = self._owner.brokers[self._random.choice(self.products.partitions).leader]

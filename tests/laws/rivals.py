@@ -1,5 +1,9 @@
 """Other writers of a row, and a way to run them at a chosen point."""
 
+import asyncio
+
+from streamlog import aio
+from streamlog.aio.waiting import Workers
 from tests.support.open_transactions import OtherTransaction
 
 KEY = 7
@@ -36,3 +40,15 @@ def before_next_call(monkeypatch, owner, name, action):
         return original(*arguments)
 
     monkeypatch.setattr(owner, name, intercept)
+
+
+def update_in_a_task(table, *arguments, **options):
+    async def main():
+        workers = Workers()
+        try:
+            handle = aio.Topic(workers, table._backend, table.name, None, table._cluster, table._formats)
+            return await handle.update(*arguments, **options)
+        finally:
+            workers.close()
+
+    return asyncio.run(main())

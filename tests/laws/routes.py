@@ -21,7 +21,7 @@ def keys_of(scene):
 
 
 def partitions_of(topic):
-    return [(topic, number) for number in range(len(topic))]
+    return [(topic, number) for number in range(len(topic.partitions))]
 
 
 def handled(run):
@@ -231,7 +231,7 @@ def left(item, other):
 
 
 def by_shop(items, app, scene):
-    return items.rekey(col.shop).repartition(len(scene.shops)).join(app.table(scene.shops), left)
+    return items.rekey(col.shop).repartition(len(scene.shops.partitions)).join(app.table(scene.shops), left)
 
 
 def stream_restart(scene):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 import streamlog
+from streamlog import DELETE
 from streamlog.client.topics.stored_rows import StoredRows
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
@@ -104,7 +105,9 @@ class History:
         if free := [key for key in KEYS if key not in busy]:
             _, key, row = change = self.change(free)
             seen = []
-            assert self.table.update(key, lambda old: seen.append(old and old.version) or row) == row
+            assert (
+                self.table.update(key, lambda old: seen.append(old and old.version) or row or DELETE) == row
+            )
             assert seen == [self.rows().get(key)]
             self.committed.append(change)
 

@@ -9,8 +9,11 @@ import streamlog
 from streamlog import Topic
 from streamlog.errors import ConfigError, SerializationError
 from tests.laws.cells import cells
-from tests.laws.rivals import KEY, in_a_directory
-from tests.laws.test_updates import declare, update_in_a_task
+from tests.laws.rivals import KEY, in_a_directory, update_in_a_task
+
+
+def declare(cluster, value=int):
+    return cluster.declare_topic("rows", key=int, value=value, table=True, partitions=2)
 
 
 def guarded(row):

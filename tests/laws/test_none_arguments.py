@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from streamlog import Streams, aio
+from streamlog import Streams, aio, connectors, mirror
 from streamlog.cli import main
 from streamlog.errors import StreamlogError
 from streamlog.testing import Faults
@@ -57,6 +57,11 @@ CALLS = {
     "reset_store": lambda cluster, value: application(cluster).reset(value),
     "seek_to_end": lambda cluster, value: seek(cluster, "seek_to_end", value),
     "seek_to_beginning": lambda cluster, value: seek(cluster, "seek_to_beginning", value),
+    "resend": lambda cluster, value: connectors.resend(cluster, "dead", offsets=value),
+    "mirror_topics": lambda cluster, value: mirror(cluster, "copy", value),
+    "mirror_groups": lambda cluster, value: mirror(cluster, "copy", "orders", groups=value),
+    "mirror_source_topics": lambda cluster, value: connectors.mirror(cluster, value),
+    "mirror_source_groups": lambda cluster, value: connectors.mirror(cluster, groups=value),
     "expire_session": lambda cluster, value: Faults(cluster).expire_session("g", value),
 }
 
@@ -82,7 +87,7 @@ def test_none_is_rejected_in_asyncio(call):
     asyncio.run(main())
 
 
-@cells(call={name: CALLS[name] for name in ("reset_offsets",)}, where=in_a_directory)
+@cells(call={name: CALLS[name] for name in ("reset_offsets", "resend")}, where=in_a_directory)
 def test_empty_list_selects_nothing(shop, call, warned):
     warned.take()
     call(shop, [])

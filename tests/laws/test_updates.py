@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 import pytest
 
 from streamlog import DELETE, Topic, aio
-from streamlog.aio.waiting import Workers
 from streamlog.client.services.appender import Appender
 from streamlog.client.topics.row_update import RowUpdate
 from streamlog.errors import ConfigError, IllegalStateError
@@ -19,6 +18,7 @@ from tests.laws.rivals import (
     in_a_directory,
     partition_of,
     transaction,
+    update_in_a_task,
 )
 from tests.support.open_transactions import OtherTransaction
 
@@ -264,18 +264,6 @@ def test_expired_row_is_replaced_by_an_equal_one(cluster):
     table.alter_config(cleanup_policy="compact,delete", retention_ms="1d")
     assert table.update(KEY, increment, default=0) == 1
     assert table.get(KEY) == 1
-
-
-def update_in_a_task(table, *arguments, **options):
-    async def main():
-        workers = Workers()
-        try:
-            handle = aio.Topic(workers, table._backend, table.name, None, table._cluster, table._formats)
-            return await handle.update(*arguments, **options)
-        finally:
-            workers.close()
-
-    return asyncio.run(main())
 
 
 @cells(

@@ -381,7 +381,7 @@ class ProcessWorker(GroupWorker):
         self.written_topics: set[str] = set()
         """The topics with outputs that an open transaction may still hide from the handler."""
         self._queue: TransactionQueue | None = None
-        self._must_rerun = False
+        self.must_rerun = False
         self._rerun_records_max: int | None = None
         """The size of the polls, once the handler has needed the commit of the earlier records of one."""
         self._polls_since_rerun = 0
@@ -424,13 +424,13 @@ class ProcessWorker(GroupWorker):
 
     def rerun(self) -> NoReturn:
         """Interrupt the handler. The poll's earlier records are committed, and its record is then handled again."""
-        self._must_rerun = True  # the handler may catch or wrap the exception
+        self.must_rerun = True  # the handler may catch or wrap the exception
         raise PollEnded
 
     async def _after_error(
         self, record: Record, error: Exception, attempts: int, uncounted_retries: int
     ) -> NextAttempt | None:
-        if self._must_rerun:
+        if self.must_rerun:
             raise PollEnded
         return await super()._after_error(record, error, attempts, uncounted_retries)
 
@@ -444,7 +444,7 @@ class ProcessWorker(GroupWorker):
             self._queue.allowed_writes = "rows"
 
     def _accept(self, record: Record, result: Outputs) -> None:
-        if self._must_rerun:
+        if self.must_rerun:
             raise PollEnded
         if self._run.to is None and not all(map(itemgetter(0), result)):
             raise _no_topic(record)
@@ -546,8 +546,10 @@ class ProcessWorker(GroupWorker):
         if self._run.to is not None:
             self.buffer_of(self._run.to)  # a missing topic must not be blamed on a record
         limits = 1 if self._singly else None, self.row_changes.records_max, self._rerun_records_max
-        self._must_rerun = False
+        self.must_rerun = False
         handled, rest = await self._poll_and_handle(min(filter(None, limits), default=None))
+        if self.must_rerun and hasattr(handled.failure, "exceptions"):  # a task group has wrapped PollEnded
+            handled = handled._replace(failure=None)
         self._avoid_reruns(len(handled.records))
         self._singly = max(0, self._singly - len(handled.records))
         await self._rewind(rest)
@@ -556,7 +558,7 @@ class ProcessWorker(GroupWorker):
     def _avoid_reruns(self, finished: int) -> None:
         """Keep the next polls as small as one that ended with a rerun, which repeats the handler's side effects."""
         self._polls_since_rerun += 1
-        if self._must_rerun:
+        if self.must_rerun:
             self._rerun_records_max = max(1, finished)
             self._polls_since_rerun = 0
         elif self._rerun_records_max is not None and self._polls_since_rerun % POLLS_PER_DOUBLING == 0:

@@ -504,6 +504,11 @@ def record_serializer_of(producer: Producer) -> RecordSerializer:
     return producer._serializer
 
 
+def tombstones_of(producer: Producer) -> TombstoneCheck:
+    """Return a producer's check of its tombstones."""
+    return producer._tombstones
+
+
 def mark_internal(producer: Producer) -> Producer:
     """Mark and return a producer that only streamlog calls. Tracing ignores it."""
     producer._is_internal = True

@@ -7,8 +7,8 @@ remote topic is read only if a sample shows a key that the producer would place 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster_core import is_remote
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 SMALL_OFFSETS_MAX: Final = 50_000
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_RECORDS: Final = 50
+READ_RECORDS: Final = 10_000
 _HASHES: Final[dict[str, Callable[[bytes], int]]] = {
     "crc32": Crc32Partitioner.hash,
     "murmur2": Murmur2Partitioner.hash,
@@ -58,17 +59,16 @@ class _StrayValues:
         )
 
     def catch_up(self) -> None:
-        from streamlog.client.reading.log_follower import LogFollower, stable_ranges  # few producers need it
+        for partition in self._cluster.topic(self._topic).partitions:
+            number = partition.number
+            offset = max(self._next_offsets.get(number, 0), partition.log_start_offset)
+            end = partition.high_watermark
+            while offset < end and (records := partition.read(offset, READ_RECORDS)):
+                self._add(number, {record.key: record.value for record in records})
+                offset = self._next_offsets[number] = records[-1].offset + 1
 
-        with closing(LogFollower(self._cluster, self._topic)) as follower:
-            for number, offsets in stable_ranges(follower.views()[1]).items():
-                unread = range(max(offsets.start, self._next_offsets.get(number, 0)), offsets.stop)
-                for part in follower.read_spans([(number, unread)], frozenset({"key", "value"})):
-                    self._add(number, zip(part.keys or (), part.values or (), strict=True))
-                self._next_offsets[number] = offsets.stop
-
-    def _add(self, number: int, records: Iterable[tuple[bytes | None, bytes | None]]) -> None:
-        for key, value in dict(records).items():
+    def _add(self, number: int, latest: dict[bytes | None, bytes | None]) -> None:
+        for key, value in latest.items():
             if key and self._place(key) != number:
                 if value is None:
                     self.discard(key, number)

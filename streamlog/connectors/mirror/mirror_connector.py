@@ -18,6 +18,7 @@ import msgspec
 
 from streamlog.backends.connecting import check_location
 from streamlog.backends.remote import KAFKA
+from streamlog.client.handles import OMITTED, selection
 from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.connectors.mirror.mirror_positions import Positions
 from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
@@ -35,9 +36,9 @@ OPTIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
 
 def mirror(
     source: Cluster | AsyncCluster | str,
-    topics: Wanted = None,
+    topics: Wanted = OMITTED,
     *,
-    groups: Wanted = None,
+    groups: Wanted = OMITTED,
     append: bool = False,
     schemas: bool = True,
 ) -> MirrorSource:
@@ -60,6 +61,8 @@ def mirror(
     """
     if isinstance(source, str) and not source.startswith(KAFKA):
         check_location(source)
+    topics = selection("topics", topics)
+    groups = selection("groups", groups)
     return MirrorSource(blocking_of(source), topics, groups, {"append": append, "schemas": schemas})
 
 

@@ -28,6 +28,7 @@ from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.declarations.descriptions import copy_description, description_keys, source_tables_of
+from streamlog.client.handles import OMITTED, selection
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.services.internals import (
@@ -659,9 +660,9 @@ def _close(client: Any) -> None:
 def mirror(
     source: Cluster | AsyncCluster | str,
     target: Cluster | AsyncCluster | str,
-    topics: Wanted = None,
+    topics: Wanted = OMITTED,
     *,
-    groups: Wanted = None,
+    groups: Wanted = OMITTED,
     follow: bool = False,
     dry_run: bool = False,
     on_progress: Callable[[int], object] | None = None,
@@ -704,6 +705,8 @@ def mirror(
         InvalidRecordError: A record has no key and its topic is compacted in the target. The other partitions
             are still copied.
     """
+    topics = selection("topics", topics)
+    groups = selection("groups", groups)
     with ExitStack() as stack:
         opened_source = stack.enter_context(open_source(source)) if isinstance(source, str) else source
         opened_target = (

@@ -31,7 +31,7 @@ from streamlog.client.groups.resent_copies import (
     copy_headers,
     record_for,
 )
-from streamlog.client.handles import Handle, name_of
+from streamlog.client.handles import OMITTED, Handle, name_of, selection
 from streamlog.client.queues.moved_topics import MovedTopics, moved_topics, warn_of_failed_jobs
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
@@ -105,7 +105,7 @@ def resend(
     to: str | Handle | None = None,
     *,
     skip: bool = False,
-    offsets: Iterable[int | tuple[int, int]] | None = None,
+    offsets: Iterable[int | tuple[int, int]] = OMITTED,
 ) -> Resent:
     """Send dead letters back to their original topics and partitions, without the error headers.
 
@@ -142,7 +142,9 @@ def resend(
     topic, to = name_of(topic), name_of(to)
     cluster.topic(topic)  # raises if the topic does not exist
     selected = (
-        None if offsets is None else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
+        None
+        if selection("offsets", offsets) is None
+        else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
     )
     moved = moved_topics(cluster, topic)
     if moved and selected is None and not moved.isdisjoint(map(_origin, pending_letters(cluster, topic))):

@@ -9,6 +9,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import connectors
+from streamlog.client.handles import OMITTED
 from streamlog.ui.formatting import count_of
 from streamlog.ui.sampling.contents import LetterGroup, Letters
 from streamlog.ui.views.pages import (
@@ -97,7 +98,7 @@ def resend() -> str:
         if not offsets:
             raise BadRequest("These letters have already been resent.")
     with changing(topic) as cluster:
-        resent = connectors.resend(cluster, topic, offsets=offsets)
+        resent = connectors.resend(cluster, topic, offsets=offsets or OMITTED)
     site.sampler.refresh(site.sampler.partitions, site.sampler.contents)
     sent = [f"{count_of(count, 'letter')} to {name}" for name, count in resent.topics.items()]
     text = f"Resent {', '.join(sent)}." if sent else "There was nothing left to resend."

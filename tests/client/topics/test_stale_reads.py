@@ -178,7 +178,9 @@ def test_read_after_a_yield_of_the_same_call_is_rejected(cluster, route):
     assert count(cluster, "", handle) == {"a": 2}
 
 
-@pytest.mark.parametrize("route", ["read", "sql", "gather", "task_left_behind"])
+@pytest.mark.parametrize(
+    "route", ["read", "sql", "gather", "task_left_behind", *["task_group"] * hasattr(asyncio, "TaskGroup")]
+)
 def test_asyncio_handler_reads_its_earlier_outputs(route):
     async def main():
         async def read():
@@ -190,6 +192,10 @@ def test_asyncio_handler_reads_its_earlier_outputs(route):
             if route == "gather":
                 [total] = await asyncio.gather(read(), return_exceptions=True)
                 return Count(total + 1 if isinstance(total, int) else -1)
+            if route == "task_group":
+                async with asyncio.TaskGroup() as group:
+                    task = group.create_task(read())
+                return Count(task.result() + 1)
             if route == "task_left_behind":
                 await asyncio.gather(*tasks)
                 tasks.append(asyncio.create_task(read()))
