@@ -193,21 +193,20 @@ def test_change_in_place_is_written(cluster, step):
 @pytest.mark.parametrize(
     ("build", "expected"),
     [
-        (lambda rows: rows.filter(col.paid), (1, [])),
-        (lambda rows: rows.filter(lambda row: row["paid"] == "true"), (1, [])),
-        (lambda rows: rows.filter(lambda row: row["paid"]), (2, ["csv-cells-as-text"])),
-        (lambda rows: rows.map(lambda row: int(row["units"]) * 2), (2, [])),
-        (lambda rows: rows.map(lambda row: row["units"] * 2 + ""), (2, ["csv-cells-as-text"])),
-        (lambda rows: rows.map(lambda row: {"n": row["units"]}), (2, [])),
+        (lambda rows: rows.filter(col.paid).map(col.units * 2), [6]),
+        (
+            lambda rows: rows.filter(lambda row: row["paid"] == "true").map(lambda row: [row["units"]]),
+            [["3"]],
+        ),
     ],
 )
-def test_csv_cells_have_their_type_or_a_warning(cluster, build, expected):
+def test_csv_cells_are_typed_for_expressions_and_text_for_functions(cluster, build, expected):
     types = [(HEADER, b'{"paid": "boolean", "units": "integer"}')]
     send(cluster, "orders", [{"paid": "true", "units": "3"}, {"paid": "false", "units": "4"}], headers=types)
     app = Streams(cluster, "shop")
     build(app.stream("orders", value="json")).to("out")
     app.run(stop_at_end=True)
-    assert (len(read(cluster, "out")), warned()) == expected
+    assert (read(cluster, "out"), warned()) == (expected, [])
 
 
 @pytest.mark.parametrize(

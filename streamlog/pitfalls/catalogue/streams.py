@@ -113,11 +113,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Call `rekey(...)` before `process`, so that the records have the key under which they are stored.",
     ),
     Pitfall(
-        "csv-cells-as-text",
-        "A function computes with the numbers or booleans of a CSV file, which it gets as strings.",
-        'Convert them, as in `float(row["price"])` or `row["paid"] == "true"`, or use `col` expressions.',
-    ),
-    Pitfall(
         "numbers-ordered-as-text",
         'Numbers that are stored as strings, as JSON stores a `Decimal`, are ordered as text: "9.50" after "100.00".',
         'Convert them, as in `lambda row: Decimal(row["price"])`, or in SQL `CAST(price AS DECIMAL(18, 2))`.',

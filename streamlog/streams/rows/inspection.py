@@ -4,25 +4,17 @@ from __future__ import annotations
 
 import builtins
 import dis
-from collections.abc import Collection
 from types import FunctionType
 from typing import Final
 
 from streamlog.values.bytecode import instructions_of
 
-_ARITHMETIC: Final = frozenset({"abs", "max", "min", "round", "sorted", "sum"})
-_READING: Final = _ARITHMETIC | {
+_READING: Final = {
+    *("abs", "max", "min", "round", "sorted", "sum"),
     *("all", "any", "bool", "float", "int", "isinstance", "len", "print", "repr", "str"),
 }
 """The built-in functions that do not change their arguments. A method of any name may be a user's own."""
 _CHANGING: Final = ("STORE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "DELETE_SUBSCR", "DELETE_ATTR")
-_BOOLEAN_WORDS: Final = frozenset({"true", "false", "yes", "no"})
-
-
-def _is_operator(step: dis.Instruction) -> bool:
-    """Return whether an instruction is a binary operator. Python 3.10 has a separate instruction for each."""
-    is_subscript = step.opname in ("BINARY_SUBSCR", "BINARY_SLICE") or step.argrepr == "[]"
-    return step.opname.startswith(("BINARY_", "INPLACE_")) and not is_subscript
 
 
 def _is_in_place(step: dis.Instruction) -> bool:
@@ -55,29 +47,3 @@ def mentions_none(function: object) -> bool:
     steps = instructions_of(function.__code__)
     # Python 3.15 loads None with LOAD_COMMON_CONSTANT, which is not in `dis.hasconst`.
     return any("_CONST" in step.opname and step.argrepr == "None" for step in steps)
-
-
-def unconverted_fields(function: object, fields: Collection[str], is_condition: bool) -> list[str]:
-    """Return the fields that a function names, if it computes, compares or tests and has no way to convert text.
-
-    A function that refers to any other function or class, such as `float`, is taken to convert them.
-    """
-    if not isinstance(function, FunctionType):
-        function = getattr(function, "given", None)
-    if not isinstance(function, FunctionType):
-        return []
-    steps = list(instructions_of(function.__code__))
-    names = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
-    outer = [function.__globals__.get(name, getattr(builtins, name, None)) for name in names - _ARITHMETIC]
-    strings = {step.argval for step in steps if step.opname == "LOAD_CONST" and isinstance(step.argval, str)}
-    if function.__closure__ or not all(isinstance(value, (int, float, list, dict)) for value in outer):
-        return []
-    if any(text.lower() in _BOOLEAN_WORDS or text[-1:].isdigit() for text in strings.difference(fields)):
-        return []  # it compares the text on purpose
-    computes = any(
-        step.opname in ("COMPARE_OP", "UNARY_NOT")
-        or _is_operator(step)
-        or step.opname.endswith(("IF_TRUE", "IF_FALSE"))
-        for step in steps
-    )
-    return sorted(strings.intersection(fields)) if computes or is_condition or names & _ARITHMETIC else []

@@ -9,7 +9,6 @@ from datetime import datetime, timezone
 from decimal import Decimal
 
 from streamlog import col, max_
-from streamlog.files.column_types import HEADER
 from tests.streams.remedies.applications import rebuild, start_over
 from tests.streams.remedies.shop import follows, quoted, summing, totals
 from tests.streams.scenes import KEYS, latest, send, warned
@@ -161,19 +160,6 @@ def merged_keys_declared(shop):
     shop.run(build("json", "bytes"))
     assert "key=" in shop.warning("merged-keys-never-match")
     assert start_over(shop, build("json", "int64")) == {"7": 2}
-
-
-@follows("[csv-cells-as-text]")
-def csv_cells(shop):
-    def build(double):
-        return lambda app, _: app.stream("cells", value="json").map(double).to("out")
-
-    send(shop.cluster, "cells", [])
-    with shop.cluster.producer() as producer:
-        producer.send("cells", b'{"price": "3"}', key=b"a", headers=[(HEADER, b'{"price": "integer"}')])
-    shop.run(build(lambda row: row["price"] * 2))
-    assert start_over(shop, build(lambda row: float(row["price"]) * 2)) == {"a": 6}
-    assert start_over(shop, build(col.price * 2)) == {"a": 6}
 
 
 @follows("[numbers-ordered-as-text]", "[dates-compared-as-text]")
