@@ -329,11 +329,11 @@ def test_merge_and_cogroup_compare_keys_by_value(cluster, formats):
     )
 
 
-def test_merge_reports_keys_that_are_never_equal(cluster, caplog):
+def test_merge_rejects_only_json_strings_mixed_with_text(cluster, caplog):
     app = Streams(cluster, "warned")
     named(cluster, app, "a", IN_HEADER).merge(named(cluster, app, "b", IN_PREFIX)).group_by_key().count()
     app.run(stop_at_end=True)
-    assert caplog.text.count("can never match") == 1
+    assert "can never match" not in caplog.text
     app = Streams(cluster, "rejected")
     named(cluster, app, "c", "str").merge(named(cluster, app, "d", "json")).group_by_key().count()
     with pytest.raises(ConfigError, match="text in quotes"):

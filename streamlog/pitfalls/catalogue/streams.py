@@ -34,12 +34,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Rebuild the store with `app.reset(store, publish=True)`, or group by a dict of the stored fields.",
     ),
     Pitfall(
-        "merged-keys-never-match",
-        "The keys of merged streams are written differently, so a later step never finds them equal.",
-        "Use `rekey(...)` to compute the same key on both sides. If one topic has binary keys, declaring their "
-        "format with `key=` is enough.",
-    ),
-    Pitfall(
         "key-schema-ids-mixed",
         "A topic's keys have their schema ids both in headers and in prefixes, so equal keys can differ.",
         'Compare their values with `rekey(lambda key, _: key, "json", with_key=True)`.',

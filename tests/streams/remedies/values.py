@@ -10,7 +10,7 @@ from decimal import Decimal
 
 from streamlog import col, max_
 from tests.streams.remedies.applications import rebuild, start_over
-from tests.streams.remedies.shop import follows, quoted, summing, totals
+from tests.streams.remedies.shop import follows, quoted
 from tests.streams.scenes import KEYS, latest, send, warned
 
 
@@ -129,37 +129,6 @@ def key_class_changed(shop, way):
     rebuild(shop, app, shop.warning("key-field-added"))
     counts = {json.loads(key)["n"]: count for key, count in latest(shop.cluster, "out").items()}
     assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
-
-
-@follows("[merged-keys-never-match]")
-def merged_keys(shop):
-    def build(convert):
-        return lambda app, sales: summing(app, sales.merge(convert(app.stream("more", value="json"))))
-
-    send(shop.cluster, "more", [(f'"{key}"', {"id": key, **row}, time) for key, row, time in shop.sales])
-    shop.run(build(lambda more: more))
-    assert start_over(shop, build(lambda more: more.rekey(col.id))) == totals(shop.sales * 2)
-    assert "key=" not in shop.warning("merged-keys-never-match")
-
-
-@follows("[merged-keys-never-match]")
-def merged_keys_declared(shop):
-    def build(*formats):
-        def steps(app, _):
-            left, right = (
-                app.stream(topic, key=key) for topic, key in zip(("json", "int64"), formats, strict=True)
-            )
-            left.merge(right).group_by_key().count("n").to("out")
-
-        return steps
-
-    for format in ("json", "int64"):
-        shop.cluster.create_topic(format, partitions=2)
-        with shop.cluster.producer(key_serializer=format) as producer:
-            producer.send(format, b"1", key=7)
-    shop.run(build("json", "bytes"))
-    assert "key=" in shop.warning("merged-keys-never-match")
-    assert start_over(shop, build("json", "int64")) == {"7": 2}
 
 
 @follows("[numbers-ordered-as-text]", "[dates-compared-as-text]")

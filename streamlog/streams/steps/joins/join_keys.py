@@ -5,17 +5,16 @@
     different            one side is converted to the format of the other, and is then repartitioned
     bytes or a `Serde`   nothing, because the spelling is unknown
 
-In every case, the first keys of both sides are checked for spellings that can never be equal.
+In every case, the first keys of both sides of a join are checked for spellings that can never be equal.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from streamlog import pitfalls
 from streamlog.client.serde import OrderedKeySerde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.streams.rows.batch import RowBatch
@@ -185,11 +184,13 @@ class SpellingCheck:
             " rekey(...) to compute the same key on both sides, as in rekey(lambda order: str(order['customer']))"
         )
 
-    def check(self) -> None:
-        """Compare the samples."""
+    def check(self, rejects: bool = True) -> None:
+        """Compare the samples. Without `rejects`, any difference is accepted."""
         left, right = self._examples
         self.is_done = "" in left or "" in right or not left.keys().isdisjoint(right)
-        if left and right and not self.is_done:
+        if left and right and not rejects:
+            self.is_done = True
+        elif left and right and not self.is_done:
             raise ConfigError(
                 f"{self._step!r} {self.problem}. {self.remedy}",
                 option="key",
@@ -206,26 +207,16 @@ def guarded(result: T, *sides: StreamOrTable) -> T:
 
 
 def guard_merge(node: Node, program: ProgramBuilder, formats: list[Format], result: Format) -> None:
-    """Add a `SpellingCheck` for each pair of a merge's inputs. It applies if a later step compares the keys.
+    """Make a merge raise if one input has JSON strings as keys and another has text, and a later step compares them.
 
-    The inputs may be meant to have no key in common, so it only warns, unless `result` would misread strings.
+    Other spellings may differ, because the inputs can be meant to have no key in common.
     """
-    open_merge, pairs = node.open, combinations(range(len(result.merged)), 2)
-    checks = {pair: SpellingCheck(node, [formats[number] for number in pair]) for pair in pairs}
-
-    def check_pair(pair: tuple[int, int], check: SpellingCheck, inputs: Sequence[RowBatch | None]) -> None:
-        for side, rows in enumerate(inputs[number] for number in pair):
-            check.add(side, rows.keys if rows else ())
-        try:
-            check.check()
-        except ConfigError:
-            if check.differs_in_quotes and all(_encoding(formats[number]) for number in pair):
-                raise
-            check.is_done = True
-            subject = f"{program.subject}, {node!r} of inputs {pair[0] + 1} and {pair[1] + 1}"
-            pitfalls.warn(
-                "merged-keys-never-match", subject, f"its keys {check.problem}", count=0, remedy=check.remedy
-            )
+    open_merge = node.open
+    checks = {
+        pair: SpellingCheck(node, [formats[number] for number in pair])
+        for pair in combinations(range(len(result.merged)), 2)
+        if all(_encoding(formats[number]) for number in pair)
+    }
 
     def open(task: Task) -> Operate:
         merge = open_merge(task)
@@ -233,7 +224,9 @@ def guard_merge(node: Node, program: ProgramBuilder, formats: list[Format], resu
         def operate(*inputs: RowBatch | None) -> Any:
             for pair, check in checks.items():
                 if not check.is_done:
-                    check_pair(pair, check, inputs)
+                    for side, rows in enumerate(inputs[number] for number in pair):
+                        check.add(side, rows.keys if rows else ())
+                    check.check(rejects=check.differs_in_quotes)
             return merge(*inputs)
 
         return operate if checks and result.is_compared and program.hooks.checks_keys else merge
