@@ -29,7 +29,7 @@ class Hooks:
     # -- comparing a program with its earlier versions -------------------------------------------------------
 
     compares_step_functions = True
-    """Whether an edit of any step's function is reported. Otherwise only those in `functions` are compared."""
+    """Whether the manifest has digests of the steps' functions, with which a plan lists their edits."""
     decodes_used_columns = False
     """Whether a step decodes only the columns in use, so that an edit of later steps changes it too."""
     names_aggregates = True
@@ -64,8 +64,6 @@ class Hooks:
     def __init__(self, faults: Faults | None = None) -> None:
         self.faults = faults
         """An error policy that replaces the options `on_error` and `dead_letters`."""
-        self.functions: dict[str, object] = {}
-        """The user-defined functions that a query calls, by their uppercase names."""
 
     def links(self) -> Links:
         """Return the applications that the program is chained to. It is called before each batch."""

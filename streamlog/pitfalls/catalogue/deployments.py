@@ -11,11 +11,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To include earlier records, call `app.reset(store, publish=True)`, or `REBUILD` the query.",
     ),
     Pitfall(
-        "function-edited",
-        "A function before a store was edited, so the store mixes the results of two versions.",
-        "If the edit changes results, call `app.reset(store, publish=True)`, or `REBUILD` the query.",
-    ),
-    Pitfall(
         "output-keeps-old-rows",
         "A table's filter, map or join was edited, and its output keeps the old rows until their keys are updated.",
         "Correct the output with `app.reset(store, publish=True)`.",

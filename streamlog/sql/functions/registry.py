@@ -44,8 +44,6 @@ class ScalarFunction(msgspec.Struct, frozen=True):
     most: int | None
     about: str
     is_user_defined: bool = False
-    given: Implementation | None = None
-    """The implementation as it was registered."""
 
     def type(self, arguments: Sequence[SqlType]) -> SqlType:
         return self.returns if isinstance(self.returns, SqlType) else self.returns(arguments)
@@ -122,9 +120,7 @@ def register(
     """
     call = _wrapped(name.upper(), function, sees_null, hides_errors=not is_user_defined)
     least, most = takes or _arity(function)
-    FUNCTIONS[name.upper()] = ScalarFunction(
-        name.upper(), call, returns, least, most, about, is_user_defined, function
-    )
+    FUNCTIONS[name.upper()] = ScalarFunction(name.upper(), call, returns, least, most, about, is_user_defined)
 
 
 def _wrapped(
@@ -198,12 +194,6 @@ def _lookup(name: str) -> ScalarFunction | None:
 
 def is_function(name: str) -> bool:
     return _lookup(name) is not None
-
-
-def user_defined(names: Iterable[str]) -> dict[str, object]:
-    """Return the implementations of those names that are user-defined functions."""
-    functions = filter(None, map(_lookup, names))
-    return {function.name: function.given for function in functions if function.is_user_defined}
 
 
 def built_in_name(name: str) -> str | None:

@@ -23,7 +23,6 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.untyped_fields import check_untyped_fields
 from streamlog.sql.columns.zoned_windows import event_time_check
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
-from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import changed, parts_of
@@ -465,9 +464,6 @@ class Planner:
 
     def application(self, entry: CatalogueEntry, hooks: Hooks | None = None) -> Streams:
         """Build the application for the query of a catalogue entry."""
-        if hooks is not None:
-            calls = (part for part in parts_of(query_of(entry)) if isinstance(part, syntax.Call))
-            hooks.functions = user_defined(call.name for call in calls)
         app = self.query(entry).application(
             self._cluster, entry.name, self._target(entry), inserts=entry.into is not None, hooks=hooks
         )

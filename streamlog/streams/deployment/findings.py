@@ -62,7 +62,7 @@ class Finding(msgspec.Struct, frozen=True):
         problem: A description.
         remedies: The calls that resolve it, any one of which is enough: `"rebuild"` is `app.reset(name)`,
             `"publish"` is `app.reset(name, publish=True)`, `"reset"` is `app.reset()`, and `"accept"` is
-            `app.accept(name)`. A safe finding can have remedies too, and is then logged as a warning.
+            `app.accept(name)`. A safe finding can have remedies too.
         is_safe: Whether the application can run regardless.
         was: For a store whose name has changed, the probable previous name.
     """

@@ -58,7 +58,6 @@ if TYPE_CHECKING:
 _WARNINGS: Final = {
     Kind.ADDED: "store-starts-empty",
     Kind.UPGRADED: "aggregate-starts-empty",
-    Kind.EDITED: "function-edited",
     Kind.OUTDATED: "output-keeps-old-rows",
 }
 

@@ -87,7 +87,7 @@ def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
             tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
             code=_code(program, _steps_before(node, lambda step: True))
             if program.hooks.compares_step_functions
-            else _query_code(program, name, signatures[name]),
+            else {},
         )
         for name, (spec, node) in logged.items()
     }
@@ -170,16 +170,6 @@ def _code(program: ProgramBuilder, steps: list[Node]) -> dict[str, str]:
             if digest := digest_of(function):
                 digests[f"{step.kind} {counts[step.kind]} {label}"] = digest
     return digests
-
-
-def _query_code(program: ProgramBuilder, store: str, signature: str) -> dict[str, str]:
-    """Return the digest of each user-defined function that a query's store, or the rows of its groups, depend on."""
-    return {
-        name: digest
-        for name, function in program.hooks.functions.items()
-        if (store in program.aggregates or f"{name}(" in signature.upper())
-        and (digest := digest_of(function))
-    }
 
 
 def tables_written_by(sink: Node) -> list[str]:

@@ -263,7 +263,7 @@ steps = [\n    lambda value: cents(value),\n    lambda value: value + 1,\n]"""
     assert digest_of(eval("lambda order: order")) == ""
 
 
-def test_an_edited_function_warns_and_a_published_rebuild_corrects_the_output(cluster, caplog):
+def test_an_edited_function_is_in_the_plan_and_a_published_rebuild_corrects_the_output(cluster, caplog):
     def version(function):
         app = Streams(cluster, "shop")
         app.stream("orders", value="json").map(function).group_by(col.city).aggregate("x", sum_(col.x)).to(
@@ -275,11 +275,11 @@ def test_an_edited_function_warns_and_a_published_rebuild_corrects_the_output(cl
     cluster.create_topic("sales", 2)
     send(cluster, [{"city": "of another writer"}], "sales", "city")
     version(lambda order: order).run(stop_at_end=True)
-    version(lambda row: row).run(stop_at_end=True)
-    assert not warned(caplog)
+    assert not version(lambda row: row).plan().findings
     app = version(lambda order: {**order, "city": order["city"].replace("c", "b")})
+    assert [finding.kind.value for finding in app.plan().findings] == ["function edited"]
     app.run(stop_at_end=True)
-    assert warned(caplog) == ["function-edited"]
+    assert not warned(caplog)
     before = len(list(read_records(cluster, "sales")))
     for _ in range(2):
         app.reset("x", publish=True)

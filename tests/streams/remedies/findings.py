@@ -77,7 +77,7 @@ def filter_added(shop):
     return lambda app, sales: summing(app, sales.filter(col.n >= 50)), [*shop.sales]
 
 
-@provokes(Kind.EDITED, "publish rebuild", "[function-edited]", lowest=50)
+@provokes(Kind.EDITED, "publish rebuild", lowest=50)
 def function_edited(shop):
     def before(app, sales):
         summing(app, sales.filter(lambda sale: sale["n"] >= 0))

@@ -411,16 +411,6 @@ def query_rebuilt_before_a_resend(shop):
     shop.check_table(totals(shop.sales))
 
 
-@follows("[function-edited]")
-def function_of_a_query_edited(shop):
-    name = f"amount_{uuid4().hex}"
-    shop.sql.function(lambda n: -n, name=name, returns="INT")
-    start(shop, f"CREATE TABLE totals {SUMS.replace('(n)', f'({name}(n))')}"), shop.sql("PAUSE totals")
-    shop.sql.function(lambda n: n, name=name, returns="INT")
-    shop.sql("RESUME totals; SELECT * FROM totals; REBUILD totals")
-    shop.check_table(totals(shop.sales))
-
-
 @follows("repeat the input's definition", "Then run REBUILD", expires=True)
 def query_with_a_wrong_clock(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.sell()

@@ -228,16 +228,10 @@ def test_an_edit_that_changes_no_row_is_not_rebuilt_from_incomplete_input(cluste
 
 
 @pytest.mark.parametrize("options", ["", "semantics='standard'"])
-def test_an_edited_function_warns_and_rebuild_corrects_the_table(cluster, caplog, options):
-    versions = (
-        (lambda x: x * 10, 0),
-        (lambda cents: cents * 10, 0),
-        (lambda x: x * 20, 1),
-    )
-    for function, warnings in versions:
+def test_an_edited_function_applies_to_the_past_after_a_rebuild(cluster, options):
+    for function in (lambda x: x * 10, lambda cents: cents * 10, lambda x: x * 20):
         cluster.sql.function(function, name="edited_fee", returns="INT")
         started(cluster, BY_CITY.format("SUM(edited_fee(x)) s", ""), options)
-        assert caplog.text.count("run REBUILD r [function-edited]") == warnings
     cluster.sql("REBUILD r")
     assert rows(cluster, "SELECT * FROM r") == [("a", 360), ("b", 120)]
 
