@@ -117,12 +117,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Convert the dates with `datetime.strptime`, or in SQL with a call such as `PARSE_DATE(day, 'MM/dd/yyyy')`.",
     ),
     Pitfall(
-        "input-older-than-retention",
-        "An application reads records that are older than their topic's retention time, so some may be "
-        "deleted before they are read.",
-        "Keep them with `alter_config(retention_ms=-1)`.",
-    ),
-    Pitfall(
         "table-rows-undecodable",
         "A table is restored without the records of its topic that cannot be decoded.",
         "Correct the table's `value=` format, or write those keys again.",

@@ -24,7 +24,7 @@ from streamlog.streams.running.batch_size import ReadAhead
 from streamlog.streams.running.input_checks import InputChecks
 from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
-from streamlog.streams.tasks.purge import AgeWatch
+from streamlog.streams.tasks.purge import ExpiringTables
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class InputReader:
         self._failures = failures
         self._until = until
         self._clock = runtime_of(cluster).clock
-        self._ages = AgeWatch(program, cluster)
+        self._expiring = ExpiringTables(program, cluster)
         self._checks = InputChecks(program)
         self.first_written_ms: int | None = None
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
@@ -312,8 +312,7 @@ class InputReader:
         buffer = self.buffers[tp]
         rule = self._timing.rules.get(tp.topic)
         if not buffer.has_records and columns.timestamps:
-            if not columns.values or columns.values[0] is not None:  # a held tombstone outlasts the retention
-                self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
+            self._expiring.check(tp.topic)
             if rule is not None and (
                 self.first_written_ms is None or columns.timestamps[0] < self.first_written_ms
             ):

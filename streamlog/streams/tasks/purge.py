@@ -4,7 +4,7 @@
     changelogs of windows and stream joins     records whose retention has expired in stream time
 
 Other changelogs are only compacted. No internal topic has a retention time, because an application may be
-processing old records. Input topics usually have one, so `AgeWatch` warns if it could delete needed records.
+processing old records.
 """
 
 from __future__ import annotations
@@ -90,42 +90,30 @@ def _is_trimmed(fold: LoggedStore) -> bool:
     return fold.spec.keep_ms is not None and fold.spec.source_topic is None
 
 
-class AgeWatch:
-    """A check that warns if retention may delete records that the application needs."""
+class ExpiringTables:
+    """A check that warns if retention deletes the rows of a table that is restored from its topic."""
 
     def __init__(self, program: ProgramBuilder, cluster: Cluster) -> None:
         self._subject, self._cluster = program.subject, cluster
         self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
-        for topic in (table.topic for table in program.global_tables):
-            self._tables.add(topic)
-            self.look(TopicPartition(topic, 0), 0, 0)
+        for table in program.global_tables:
+            self._tables.add(table.topic)
+            self.check(table.topic)
 
-    def look(self, place: TopicPartition, timestamp: int, now_ms: int) -> None:
-        """Check a partition, given the timestamp of the first record that was read from it."""
-        topic = place.topic
-        config = readable_config(self._cluster, topic)
-        if not config:
-            return
-        retention_ms, policy = int(config["retention.ms"]), config["cleanup.policy"]
-        if "delete" not in policy or retention_ms < 0:
-            return
-        subject, retention = f"{self._subject}, topic {topic!r}", format_duration(retention_ms)
-        if topic in self._tables and "compact" not in policy:
+    def check(self, topic: str) -> None:
+        """Check an input that has records."""
+        config = readable_config(self._cluster, topic) if topic in self._tables else None
+        if (
+            config
+            and config["cleanup.policy"] == "delete"
+            and (retention_ms := int(config["retention.ms"])) >= 0
+        ):
             pitfalls.warn(
                 "table-topic-expires",
-                subject,
-                f"it reads {topic!r} as a table, but the topic deletes records after {retention} (retention.ms), "
-                "so those rows will be missing after a restart",
+                f"{self._subject}, topic {topic!r}",
+                f"it reads {topic!r} as a table, but the topic deletes records after {format_duration(retention_ms)} "
+                "(retention.ms), so those rows will be missing after a restart",
                 count=0,
                 remedy="To keep the latest record of each key, call "
                 f"cluster.topic({topic!r}).alter_config(cleanup_policy='compact')",
-            )
-        elif now_ms - timestamp > retention_ms:
-            pitfalls.warn(
-                "input-older-than-retention",
-                subject,
-                f"it reads records of {topic!r} that are older than its retention time of {retention} "
-                "(retention.ms), so some may be deleted before they are read",
-                count=0,
-                remedy=f"To keep them, call cluster.topic({topic!r}).alter_config(retention_ms=-1)",
             )

@@ -541,16 +541,12 @@ def records_return_to_their_task(shop):
     assert start_over(shop, second) == {"a": sum(totals(shop.sales).values())}
 
 
-@follows(
-    "[table-topic-expires]", "To keep the latest record", "[input-older-than-retention]", "To keep them, call"
-)
+@follows("[table-topic-expires]", "To keep the latest record")
 def retention(shop):
     send(shop.cluster, "shops", [(key, 1, START) for key in KEYS])
-    for topic in ("shops", "sales"):
-        shop.cluster.topic(topic).alter_config(retention_ms=HOUR)
+    shop.cluster.topic("shops").alter_config(retention_ms=HOUR)
     shop.run(joining("global_table"))
-    for name in ("table-topic-expires", "input-older-than-retention"):
-        shop.call(shop.warning(name), r"cluster\.topic.*\)")
+    shop.call(shop.warning("table-topic-expires"), r"cluster\.topic.*\)")
     shop.cluster.clean()
     assert start_over(shop, joining("global_table")) == totals(shop.sales)
 

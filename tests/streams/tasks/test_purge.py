@@ -129,18 +129,6 @@ def test_processed_repartition_records_are_deleted():
         assert kept == 0 < written
 
 
-def test_reading_records_older_than_the_retention_time_logs_a_warning(caplog):
-    with streamlog.open(":memory:", log_retention_ms="7d") as cluster:
-        cluster.create_topic("in")
-        run(cluster, lambda app: app.stream("in").to("out"), [1])
-        assert "retention_ms=-1" in caplog.text
-        assert caplog.text.count("older than its retention time") == 1
-        caplog.clear()
-        cluster.topic("in").alter_config(retention_ms=-1)
-        run(cluster, lambda app: app.stream("in").to("out"), [1])
-        assert not caplog.text
-
-
 def test_reading_a_table_from_an_uncompacted_topic_logs_a_warning(caplog):
     with streamlog.open(":memory:", log_retention_ms="7d") as cluster:
         cluster.create_topic("in")
