@@ -12,13 +12,12 @@ from streamlog.broker.partitions.reading import READ_UNCOMMITTED, end_for, settl
 from streamlog.client.retrying import FAILING_OVER, retried, through_failover
 from streamlog.config import ConsumerConfig
 from streamlog.core.cluster.cluster_image import PartitionImage
-from streamlog.core.replica.replica import HIGH_WATERMARK, ReplicaState
+from streamlog.core.replica.replica import HIGH_WATERMARK
 from streamlog.errors import (
     ClosedError,
     ConfigError,
     CorruptRecordError,
     LeaderNotAvailableError,
-    OffsetNotAvailableError,
     StoreForkedError,
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
@@ -134,16 +133,17 @@ class PartitionInfo:
         return view_of(self._hosted()).log_start_offset
 
     @property
+    @through_failover
     def high_watermark(self) -> int:
         """The offset below which all records are replicated and readable.
 
         During a leader change, this and the other offset properties wait up to 1 second for the new leader.
-        If the new leader has not confirmed the high watermark by then, its current value is returned.
 
         Raises:
             LeaderNotAvailableError: No replica can become the leader.
+            OffsetNotAvailableError: The new leader does not know yet which records are replicated.
         """
-        return self._readable_view().high_watermark
+        return settled_view_of(self._hosted()).high_watermark
 
     @property
     @through_failover
@@ -165,16 +165,6 @@ class PartitionInfo:
                 "partition sizes are not available for an Apache Kafka cluster; use `kafka-log-dirs.sh --describe`"
             )
         return size_bytes
-
-    def _readable_view(self) -> ReplicaState:
-        try:
-            return self._confirmed_view()
-        except OffsetNotAvailableError:
-            return view_of(self._hosted())
-
-    @through_failover
-    def _confirmed_view(self) -> ReplicaState:
-        return settled_view_of(self._hosted())
 
     def _image(self) -> PartitionImage:
         self._backend.check_usable()
@@ -226,6 +216,7 @@ class Partition(PartitionInfo):
             OffsetOutOfRangeError: `offset` is past the end of the log, or is nonzero and below its start.
             CorruptRecordError: The first batch is corrupt. Read from the error's `next_offset` to skip it.
             LeaderNotAvailableError: No leader was elected in time.
+            OffsetNotAvailableError: The new leader did not learn in time which records are replicated.
             ConfigError: An argument is invalid.
         """
         from streamlog.client.consuming.offsets import checked_count
@@ -234,7 +225,7 @@ class Partition(PartitionInfo):
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
         level = ConsumerConfig.from_options({"isolation_level": isolation_level}).isolation_level
-        readable = self._readable_view()
+        readable = settled_view_of(self._hosted())
         if offset == 0:
             offset = readable.log_start_offset
         records: list[Record] = []

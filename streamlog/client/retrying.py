@@ -69,9 +69,7 @@ def retried(method: MethodT) -> MethodT:
     @wraps(method)
     def waiting(self: Any, *arguments: Any, **options: Any) -> Any:
         timeout_ms = getattr(getattr(self, "config", None), "default_api_timeout_ms", DEFAULT_TIMEOUT_MS)
-        return _retry(
-            self._backend, lambda: method(self, *arguments, **options), TRANSIENT_ERRORS, timeout_ms
-        )
+        return retry(self._backend, lambda: method(self, *arguments, **options), TRANSIENT_ERRORS, timeout_ms)
 
     return cast(MethodT, waiting)
 
@@ -81,14 +79,15 @@ def through_failover(method: MethodT) -> MethodT:
 
     @wraps(method)
     def waiting(self: Any) -> Any:
-        return _retry(self._backend, lambda: method(self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
+        return retry(self._backend, lambda: method(self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
 
     return cast(MethodT, waiting)
 
 
-def _retry(
+def retry(
     backend: Backend, call: Callable[[], Any], retriable: tuple[type[Exception], ...], timeout_ms: int
 ) -> Any:
+    """Return the result of `call`, repeating it after the `retriable` errors until the timeout expires."""
     if not backend.is_replicated:
         return call()
     clock, waiter = backend.runtime.clock, None

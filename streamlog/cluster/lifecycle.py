@@ -1,6 +1,7 @@
 """Start, stop, crash, pause, resume and add brokers while the cluster is open.
 
-    stop    Controlled shutdown: followers catch up, leaderships move, and accepted requests finish.
+    stop    Controlled shutdown: followers catch up, leaderships and high watermarks are handed over, and
+            accepted requests finish.
     crash   The connection breaks: queued requests are rejected, peers notice immediately, and nothing is
             synced.
     pause   The broker stops processing and sends no replies until `resume`. The controller fences it after
@@ -22,12 +23,16 @@ from typing import TYPE_CHECKING, Final
 from streamlog.broker.controller.controller import BrokerLost, RegisterBroker, RenewLease, ShutDownBroker
 from streamlog.broker.controller.metadata import AppendMetadata
 from streamlog.broker.metrics.events import record_truncation
+from streamlog.broker.partitions.maintenance import RefreshTopic
 from streamlog.broker.replication.network import down
 from streamlog.broker.replication.replication import Replication
 from streamlog.broker.turns.pending import Tick
+from streamlog.cluster.handover import hand_over_high_watermarks
 from streamlog.cluster.replica_logs import stored_end_offset
 from streamlog.cluster.store_recovery import open_stores, stamp_stopped
 from streamlog.core.cluster import broker_states
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.core.cluster.reassignment import upgrade_flow_topic
 from streamlog.errors import IllegalStateError, NotControllerError, StorageError, StreamlogError
 
 if TYPE_CHECKING:
@@ -55,6 +60,10 @@ def open_peers(cluster: BrokerCluster, peers: Peers) -> None:
     controller = metadata.controller
     for broker_id in metadata.image.brokers:
         controller.leases.renew(broker_id, now_ms)
+    if upgrade := upgrade_flow_topic(metadata.image, controller.rules):
+        metadata.call(AppendMetadata(upgrade, metadata.image.controller_epoch), CONTROL_WAIT_MS)
+        for broker in cluster.brokers:
+            broker.call(RefreshTopic(FLOW_TOPIC), CONTROL_WAIT_MS)
     new_terms = broker_states.new_terms(metadata.image, controller.rules)
     if new_terms:
         metadata.call(AppendMetadata(new_terms, metadata.image.controller_epoch), CONTROL_WAIT_MS)
@@ -115,6 +124,7 @@ def stop(cluster: BrokerCluster, broker_id: int) -> None:
         cluster.metadata.call(ShutDownBroker(broker_id), CONTROL_WAIT_MS)
     except NotControllerError:
         pass  # no controller can move its leaderships; the others will detect the loss
+    hand_over_high_watermarks(cluster.peers, broker)
     _leave(cluster, broker, abruptly=False)
 
 

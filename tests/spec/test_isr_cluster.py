@@ -199,16 +199,17 @@ def test_acknowledged_records_are_never_missing_after_a_failover(ask: Any, answe
         assert ask(replicas) == answer
 
 
-def test_below_min_isr_the_current_high_watermark_is_reported_without_waiting() -> None:
-    """The strict minimum ISR can block the high watermark indefinitely, so calls do not wait for it."""
+def test_below_min_isr_an_unknown_high_watermark_is_an_error() -> None:
+    """The strict minimum ISR can block the high watermark indefinitely, below acknowledged records."""
     with replicated(brokers=2, config={"min.insync.replicas": 2}) as replicas:
         replicas.cluster.network.delay(0, 1, 50)
         replicas.append(b"a")
         replicas.crash(0)
         begun_ms = replicas.simulation.now_ms
-        assert (replicas.partition.high_watermark, replicas.partition.read()) == (0, [])
+        with pytest.raises(OffsetNotAvailableError, match=r"t-0 .* start broker 0$"):
+            _ = replicas.partition.high_watermark
         assert replicas.partition.log_end_offset == 1
-        assert replicas.simulation.now_ms - begun_ms < 100
+        assert replicas.simulation.now_ms - begun_ms < 2_000
         replicas.start(0)
         replicas.sleep(1)
         assert replicas.values() == [b"a"]

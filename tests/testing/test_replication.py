@@ -104,7 +104,11 @@ def only_a_stale_replica(cluster, table):
 @pytest.mark.parametrize(
     ("break_partition", "error", "cause"),
     [
-        (leader_below_the_minimum, OffsetNotAvailableError, "below min.insync.replicas=2; start another"),
+        (
+            leader_below_the_minimum,
+            OffsetNotAvailableError,
+            "below min.insync.replicas=2; start broker 0 or 1",
+        ),
         (only_a_stale_replica, LeaderNotAvailableError, "leader"),
     ],
 )

@@ -105,27 +105,22 @@ def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
     if not is_readable(leadership, view):
         message = f"the new leader of {partition.name} has not determined the high watermark yet"
         if is_under_min_isr(leadership, minimum := partition.config.min_insync_replicas):
+            missing = [str(broker_id) for broker_id in sorted({*leadership.replicas} - {*leadership.isr})]
+            either = " and " if minimum >= len(leadership.replicas) else " or "
             message += (
-                f", because the ISR {leadership.isr} is below min.insync.replicas={minimum}; start another of "
-                f"the brokers {leadership.replicas}"
+                f", because the ISR {leadership.isr} is below min.insync.replicas={minimum}; start broker "
+                f"{either.join(missing)}"
             )
         raise OffsetNotAvailableError(message, topic=partition.topic, partition=partition.number)
 
 
 def settled_view_of(partition: PartitionLog) -> ReplicaState:
-    """Return a partition's current offsets, but only if its high watermark is reliable enough to report record counts.
+    """Return a partition's current offsets, provided that they include every acknowledged record.
 
-    Raises OffsetNotAvailableError until a new leader knows which records are replicated, because its high watermark
-    may be below acknowledged records until then. If the ISR is smaller than `min.insync.replicas`, the high
-    watermark cannot advance, so the offsets are returned as they are.
+    Raises OffsetNotAvailableError until a new leader knows which records are replicated.
     """
     view = view_of(partition)
-    leadership = partition.leadership
-    if leadership is not None:
-        from streamlog.core.replica.leadership import is_under_min_isr
-
-        if not is_under_min_isr(leadership, partition.config.min_insync_replicas):
-            check_end_known(partition, view)
+    check_end_known(partition, view)
     return view
 
 

@@ -22,6 +22,7 @@ Not implemented: replication quotas, tiered storage.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -43,6 +44,7 @@ from streamlog.broker.requests.replica_requests import (
     FollowerFetch,
     ForgetReplica,
     IsrRefused,
+    RaiseHighWatermarks,
     Reconcile,
     SaveHighWatermarks,
 )
@@ -52,7 +54,7 @@ from streamlog.core.cluster.cluster_image import NO_LEADER, PartitionImage
 from streamlog.core.replica import leadership as rules
 from streamlog.core.replica.leader_epochs import UNDEFINED, EpochHistory
 from streamlog.core.replica.leadership import Leadership
-from streamlog.core.replica.replica import ReplicaState
+from streamlog.core.replica.replica import ReplicaState, committed_up_to
 from streamlog.errors import NotCoordinatorError, NotEnoughReplicasError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.storage import log
@@ -77,7 +79,14 @@ ROLE_WAIT_MS: Final = 1_000
 POLL_INTERVAL_MS: Final = 10
 """An append counts a fetch for the followers at the log end if their last one is older than this."""
 _FOLLOWER_REQUESTS: Final = (AppendAsFollower, FollowerFetch)
-_REQUESTS: Final = (Reconcile, IsrRefused, MoveHighWatermarks, ForgetReplica, SaveHighWatermarks)
+_REQUESTS: Final = (
+    Reconcile,
+    IsrRefused,
+    MoveHighWatermarks,
+    RaiseHighWatermarks,
+    ForgetReplica,
+    SaveHighWatermarks,
+)
 
 
 class Replication:
@@ -121,6 +130,12 @@ class Replication:
             case MoveHighWatermarks():
                 for partition in list(self._broker.partitions.values()):
                     self.move_high_watermark(turn, partition.draft(turn))
+            case RaiseHighWatermarks():
+                for topic, number, log_id, end in request.ends:
+                    with suppress(StreamlogError):  # the replica was deleted, or is corrupt
+                        draft = self._broker.partition(topic, number).draft(turn)
+                        if draft.partition.log_id == log_id:
+                            draft.state = committed_up_to(draft.state, draft.epochs, end)
             case ForgetReplica():
                 turn.effects.append(lambda: self.forget(request.partition))
             case SaveHighWatermarks():

@@ -126,6 +126,12 @@ def alter_partition(
     )
 
 
+class RaiseHighWatermarks(msgspec.Struct, frozen=True):
+    """The high watermarks of other replicas, each with its topic, partition and log ID (see `cluster.handover`)."""
+
+    ends: list[tuple[str, int, int, EpochEnd]]
+
+
 class SaveHighWatermarks(msgspec.Struct, frozen=True):
     """A request to save the high watermarks that advanced without an append, before the broker closes."""
 

@@ -22,6 +22,7 @@ from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats
 from streamlog.client.serde import SchemaSerde
 from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.flow_values import last_known_values
 from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
@@ -37,6 +38,7 @@ POLICY: Final = "cleanup.policy"
 EXPIRING: Final = "compact,delete"
 
 
+@last_known_values()  # an unchanged declaration writes nothing, so it needs no leader for the descriptions
 def declare_topic(
     cluster: ClusterClients,
     name: str,

@@ -10,7 +10,7 @@ from functools import cached_property
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from streamlog.broker.partitions.reading import aborted_in_read, check_end_known, corrupt_at
+from streamlog.broker.partitions.reading import aborted_in_read, corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.read_ends import ReadEnd, Rest
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
@@ -84,23 +84,14 @@ class LogFollower:
     def views(self) -> tuple[str, Sequence[ReplicaState]]:
         """Return the topic's ID and the current offsets of each partition."""
         try:
-            return self._current_views()
+            return self._backend.topic_views(self._topic)
         except TRANSIENT_ERRORS:  # preparing for retries would add a tenth to each lookup
             check_may_block()
             return self._views_after_failover()
 
     @retried
     def _views_after_failover(self) -> tuple[str, Sequence[ReplicaState]]:
-        return self._current_views()
-
-    def _current_views(self) -> tuple[str, Sequence[ReplicaState]]:
-        topic_id, views = self._backend.topic_views(self._topic)
-        for number, view in enumerate(views):
-            # Below `min.insync.replicas`, a new leader's high watermark can stay below acknowledged records.
-            if view.high_watermark < view.log_end_offset and not self.is_remote:
-                check_may_block()
-                check_end_known(cast("LogBackend", self._backend).partition(self._topic, number), view)
-        return topic_id, views
+        return self._backend.topic_views(self._topic)
 
     def read(self, ranges: Mapping[int, range]) -> Generator[Columns, None, None]:
         """Yield the records in each partition's range of offsets, which must all be stable.

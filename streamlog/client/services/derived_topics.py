@@ -234,7 +234,7 @@ class DerivedTopics:
         default_isr = int(self._broker_config.get(MIN_ISR, 1))
         min_isr = min(replicas or 1, max(self._of_inputs(MIN_ISR), default_isr))
         if min_isr != default_isr:
-            options[MIN_ISR] = str(min_isr)
+            options.setdefault(MIN_ISR, str(min_isr))
         try:
             self._cluster.create_topic(name, partitions, replicas, options)
         except ConfigError as error:

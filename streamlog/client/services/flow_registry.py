@@ -14,12 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog.client.cluster_core import backend_of
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
-from streamlog.client.services.flow_values import current_values
-from streamlog.core.cluster.cluster_image import FLOW_TOPIC, SHARE_STATE_TOPIC
-from streamlog.errors import StreamlogError
+from streamlog.client.services.flow_values import check_current, current_values
+from streamlog.core.cluster.cluster_image import (
+    FLOW_TOPIC,
+    INTERNAL_FACTOR_MAX,
+    SHARE_STATE_TOPIC,
+)
+from streamlog.core.cluster.reassignment import FLOW_OPTIONS
+from streamlog.errors import ConfigError, PolicyViolationError, StreamlogError
 from streamlog.errors.redacting import without_passwords
 from streamlog.runtime import INFO, Logger
 
@@ -121,12 +126,22 @@ def write_values(
 ) -> None:
     """Write records to the topic, which is created if necessary."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
-        DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
+        _create_topic(cluster)
+    check_current()
     with internal_producer(
         cluster, max_block_ms=timeout_ms, request_timeout_ms=timeout_ms, delivery_timeout_ms=2 * timeout_ms
     ) as producer:
         for sent in [producer.send(FLOW_TOPIC, value, key=key) for key, value in values.items()]:
             sent.result()
+
+
+def _create_topic(cluster: ClusterClients) -> None:
+    # Brokers that are down get replicas too. A remote cluster does not list them.
+    replicas = None if is_remote(cluster) else min(INTERNAL_FACTOR_MAX, len(cluster.brokers))
+    try:
+        DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED | FLOW_OPTIONS, replicas)
+    except (PolicyViolationError, ConfigError):  # a hosted Kafka service may prescribe these options
+        DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED, replicas)
 
 
 def end_offset(cluster: ClusterClients) -> int:

@@ -2,19 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from streamlog.client.cluster_core import backend_of, component_of
+from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, FAILING_OVER, retry
 from streamlog.client.stored_ends import wait_for_stored_ends
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.errors import LeaderNotAvailableError
+from streamlog.storage.records import read_records
 
 if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
 
 RECORDS_MAX: Final = 2**31 - 1
 Values: TypeAlias = dict[bytes | None, bytes | None]
+_outages: Final[ContextVar[list[LeaderNotAvailableError] | None]] = ContextVar("streamlog.flow", default=None)
+"""Within `last_known_values`, the errors of the lookups that have found no leader."""
+
+
+@contextmanager
+def last_known_values() -> Iterator[None]:
+    """Let lookups return the last known values while the topic has no leader. `check_current` then raises."""
+    token = _outages.set([])
+    try:
+        yield
+    finally:
+        _outages.reset(token)
+
+
+def check_current() -> None:
+    """Raise LeaderNotAvailableError if the caller has been given values that may be outdated."""
+    if outages := _outages.get():
+        raise outages[0]
 
 
 def current_values(cluster: ClusterClients, subject: bytes | None = None) -> Values:
@@ -28,14 +52,25 @@ def current_values(cluster: ClusterClients, subject: bytes | None = None) -> Val
         earlier = idle.pop()
     except IndexError:
         earlier = None
-    copy = _updated(cluster, earlier)
-    values = dict(copy.values if subject is None else copy.by_subject.get(subject, {}))
+    try:
+        copy = retry(
+            backend_of(cluster), lambda: _updated(cluster, earlier), FAILING_OVER, DEFAULT_TIMEOUT_MS
+        )
+    except LeaderNotAvailableError as error:
+        idle += [earlier] if earlier else []
+        outages = _outages.get()
+        known = [] if outages is None else [*idle, *_copy_of_replica(cluster)]
+        if outages is None or not known:
+            raise
+        outages.append(error)
+        return max(known, key=lambda copy: copy.end_offset).select(subject)
+    values = copy.select(subject)
     idle.append(copy)
     return values
 
 
 class _Copies:
-    """The copies that no thread is using. A lookup borrows one, so it needs no lock, and drops it after an error."""
+    """The copies that no thread is using. A lookup borrows one, so it needs no lock."""
 
     def __init__(self, cluster: ClusterClients) -> None:
         self.idle: list[_Copy] = []
@@ -55,6 +90,9 @@ class _Copy:
         self.values: Values = {}
         self.by_subject: dict[bytes, Values] = {}
 
+    def select(self, subject: bytes | None) -> Values:
+        return dict(self.values if subject is None else self.by_subject.get(subject, {}))
+
     def add(self, records: Iterable[Record], high_watermark: int) -> None:
         """Apply the result of a read. It may have passed `high_watermark`, which was looked up before it."""
         for record in records:
@@ -66,6 +104,20 @@ class _Copy:
             self.last_record = record
             self.end_offset = record.offset + 1
         self.end_offset = max(self.end_offset, high_watermark)
+
+
+def _copy_of_replica(cluster: ClusterClients) -> Iterator[_Copy]:
+    """Yield the values of a running replica that cannot lead, if this process has one."""
+    backend = cast("LogBackend", backend_of(cluster))
+    with suppress(LeaderNotAvailableError):
+        if backend.kind != "kafka" and (replica := backend.any_replica(FLOW_TOPIC, 0)).is_hosted:
+            view, snapshot = backend.leader_of(replica).reader.open_as_replica(replica)
+            with snapshot:
+                offsets = view.log_start_offset, view.log_end_offset
+                records, _, _ = read_records(snapshot, replica.log_id, FLOW_TOPIC, 0, *offsets, 1 << 62)
+            copy = _Copy((replica.topic_id, view.log_start_offset))
+            copy.add(records, view.log_end_offset)
+            yield copy
 
 
 def _updated(cluster: ClusterClients, copy: _Copy | None) -> _Copy:

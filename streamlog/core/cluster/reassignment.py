@@ -22,14 +22,17 @@ Not implemented: throttles. Forbidding a change of the replication factor (KIP-8
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
 
 from streamlog.core.cluster.cluster_image import (
+    FLOW_TOPIC,
     INTERNAL_FACTOR_MAX,
     INTERNAL_TOPICS,
     ClusterImage,
     MetadataRecord,
     PartitionImage,
+    TopicConfigChanged,
     TopicImage,
 )
 from streamlog.core.cluster.partition_changes import (
@@ -46,6 +49,9 @@ from streamlog.errors import (
     NoReassignmentInProgressError,
     StreamlogError,
 )
+
+FLOW_OPTIONS: Final = {"min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
+"""Every declaration and query needs the flow topic, so one in-sync replica must suffice, and it must lose nothing."""
 
 
 def reassign(
@@ -79,7 +85,10 @@ def reassign(
 
 
 def raise_internal_factors(
-    image: ClusterImage, brokers: Sequence[int], rules: ElectionRules = DEFAULT_RULES
+    image: ClusterImage,
+    brokers: Sequence[int],
+    rules: ElectionRules = DEFAULT_RULES,
+    names: Collection[str] = (*INTERNAL_TOPICS, FLOW_TOPIC),
 ) -> list[MetadataRecord]:
     """Raise the replication factor of internal topics to at most three, adding replicas on `brokers`.
 
@@ -89,7 +98,7 @@ def raise_internal_factors(
     ordered = sorted(brokers)
     for topic, number, partition in image.partitions():
         lacking = min(INTERNAL_FACTOR_MAX, len(ordered)) - len(partition.replicas)
-        if topic.name not in INTERNAL_TOPICS or partition.is_reassigning or lacking <= 0:
+        if topic.name not in names or partition.is_reassigning or lacking <= 0:
             continue
         others = without(ordered, partition.replicas)
         rotated = [others[(number + step) % len(others)] for step in range(len(others))]
@@ -103,6 +112,18 @@ def raise_internal_factors(
         )
         changes.add(topic, number, after)
     return changes.records()
+
+
+def upgrade_flow_topic(image: ClusterImage, rules: ElectionRules) -> list[MetadataRecord]:
+    """Give the flow topic of storage format 4 the options and replicas of a new one. Altered options stay."""
+    topic = image.topics.get(FLOW_TOPIC)
+    if topic is None or FLOW_OPTIONS.keys() <= topic.config.keys():
+        return []
+    config = topic.config | FLOW_OPTIONS if topic.original is None else FLOW_OPTIONS | topic.config
+    return [
+        TopicConfigChanged(topic.topic_id, FLOW_TOPIC, config),
+        *raise_internal_factors(image, list(image.brokers), rules, [FLOW_TOPIC]),
+    ]
 
 
 def _begun(

@@ -27,6 +27,7 @@ from typing import Final
 
 import msgspec
 
+from streamlog.core.replica.leader_epochs import UNDEFINED, EpochEnd, EpochHistory
 from streamlog.errors import OffsetOutOfRangeError
 
 HIGH_WATERMARK: Final = -1
@@ -89,6 +90,17 @@ def replicated(state: ReplicaState, end_offset: int, stored_bytes: int, max_time
         max_timestamp if max_timestamp > state.max_timestamp else state.max_timestamp,
         state.truncation_count,
     )
+
+
+def committed_up_to(state: ReplicaState, epochs: EpochHistory, end: EpochEnd) -> ReplicaState:
+    """Return the state with another replica's high watermark, if that is higher and the logs match up to it.
+
+    `end` has that high watermark and the leader epoch of the record before it.
+    """
+    is_within = state.high_watermark < end.end_offset <= state.log_end_offset
+    if is_within and epochs.epoch_of(end.end_offset - 1) == end.epoch != UNDEFINED:
+        return msgspec.structs.replace(state, high_watermark=end.end_offset)
+    return state
 
 
 def head_deleted(state: ReplicaState, log_start_offset: int, deleted_bytes: int) -> ReplicaState:
