@@ -16,11 +16,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Correct the output with `app.reset(store, publish=True)`.",
     ),
     Pitfall(
-        "query-input-incomplete",
-        "A new query reads a topic whose first records were deleted, so its result lacks them.",
-        "To change a query and keep its results, use CREATE OR REPLACE instead of DROP.",
-    ),
-    Pitfall(
         "insert-query-repeated",
         "An INSERT ... SELECT with the same sources and target already runs, so rows can be written twice.",
         "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS. The rows that it has written remain.",

@@ -30,7 +30,7 @@ from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, spli
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.edits.added_columns import column_starts, warn_of_partial_columns
-from streamlog.sql.persistent.edits.replacement import Replacement, deleted_input, split_decision
+from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -221,7 +221,6 @@ def _start(
     subject = f"{made.kind.lower()} {made.name}; its query runs"
     sentences = [f"created {subject}"]
     if replacement is None:
-        warn_of_deleted_input(context, entry)
         warn_of_repeated_rows(context, entry)
     else:
         sentences = [f"{'rebuilt' if replacement.apply() else 'replaced'} {subject}"]
@@ -289,14 +288,6 @@ def keep_running(context: Context, entry: CatalogueEntry) -> None:
     except (SqlError, UnknownTopicOrPartitionError) as error:
         if not context.group(entry).runners():
             pitfalls.warn("query-not-started", f"query {entry.name}", str(error).splitlines()[0], count=0)
-
-
-def warn_of_deleted_input(context: Context, entry: CatalogueEntry) -> None:
-    """Warn if a new query cannot read its inputs from their beginning."""
-    for topic, count in deleted_input(context, context.planner.inputs(entry)).items():
-        if readable_config(context.cluster, topic).get("cleanup.policy") != "compact":
-            message = f"its result lacks the up to {count:,} records that were deleted before it was created"
-            pitfalls.warn("query-input-incomplete", f"query {entry.name}, topic {topic!r}", message, count=0)
 
 
 def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:

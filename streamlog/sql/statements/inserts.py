@@ -44,7 +44,6 @@ from streamlog.sql.statements.definitions import (
     keep_running,
     refuse_loop,
     warn_if_different,
-    warn_of_deleted_input,
     warn_of_repeated_rows,
 )
 from streamlog.sql.statements.queries import insert_query_name
@@ -240,7 +239,6 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         create_target=create_target,
     )
     context.set_policy(text, made, entry, policy)
-    warn_of_deleted_input(context, entry)
     warn_of_repeated_rows(context, entry)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(name, entry)

@@ -174,7 +174,7 @@ def stream_recreated(shop):
     check_stream(shop, shop.remaining)
 
 
-@follows("[table-topic-has-rows]", "[query-input-incomplete]", "To rebuild it regardless")
+@follows("[table-topic-has-rows]", "To rebuild it regardless")
 def table_recreated(shop):
     shop.expires = True
     start(shop), rebuild(shop, "REBUILD totals")

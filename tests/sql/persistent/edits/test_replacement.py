@@ -140,7 +140,7 @@ def test_a_rebuild_says_what_it_would_lose(cluster, caplog):
     cluster.sql("REBUILD r WITH (allow_loss=true)")
     assert rows(cluster, "SELECT * FROM r") == [("a", 2), ("b", 1)] and not caplog.messages
     cluster.sql("CREATE STREAM late AS SELECT * FROM orders")
-    assert caplog.messages[0].endswith("[query-input-incomplete]")
+    assert len(rows(cluster, "SELECT * FROM late")) == 3 and not caplog.messages
 
 
 def test_rebuild_corrects_a_table_without_state(cluster):
