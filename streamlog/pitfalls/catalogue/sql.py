@@ -55,12 +55,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
     ),
     Pitfall(
-        "column-added-later",
-        "A new or rebuilt query uses a column that its input stream gained after its first records were written.",
-        "To compute the column for all records, DROP the stream's readers and then the stream with DELETE TOPIC, "
-        "and create them again, from the input that remains. To accept the NULLs, add WITH (allow_loss=true).",
-    ),
-    Pitfall(
         "window-bound-in-utc",
         "Windows have a time zone, but a query takes or compares the date of their bound in UTC.",
         "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC. "

@@ -29,7 +29,6 @@ from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
-from streamlog.sql.persistent.edits.added_columns import column_starts, warn_of_partial_columns
 from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
@@ -158,8 +157,6 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     _check_history(context, text, made, entry)
-    if (replacement is None or replacement.rebuilds) and not decision.allow_loss:
-        warn_of_partial_columns(context, entry)
     return _start(context, made, entry, persistent, replacement)
 
 
@@ -235,8 +232,6 @@ def _start(
             earlier_rows.warn_after_edit(entry)
     context.catch_up_queries.note_history(entry)
     before = context.catalogue.find(entry.name)
-    if before is not None and made.kind == "STREAM":
-        entry.column_starts = column_starts(context, before, entry)
     context.catalogue.put(entry.name, entry)
     warn_of_added_columns(context, before, entry)
     context.workers.start([entry])

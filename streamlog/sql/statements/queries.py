@@ -18,7 +18,6 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
 from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
-from streamlog.sql.persistent.edits.added_columns import warn_of_partial_columns
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     INCLUDE_LATE,
@@ -145,8 +144,6 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
                 state.prepare_backfill(decision.allow_loss)
             is_done = state.rebuild(decision.allow_loss, include_late)
             entry = replace(entry, has_earlier_rows=False, accepts_earlier_rows=False)
-            if not decision.allow_loss:
-                warn_of_partial_columns(context, entry)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])

@@ -99,20 +99,3 @@ def writer_not_visible(shop, stopped):
         allow_describe("app")
         clicks.send(served, "web", 10, 600), clicks.send(served, "mobile", 0, 600), write(clicks.WEB), count()
     assert "upstream-query-not-visible" not in warned() and clicks.total(served) == 2 * 540
-
-
-@follows("[column-added-later]")
-def middle_stream_gains_a_column(shop):
-    middle = "CREATE OR REPLACE STREAM middle AS SELECT item, n{} FROM orders;"
-    table = "CREATE OR REPLACE TABLE sums AS SELECT item, SUM(n) AS n{} FROM middle GROUP BY item;"
-    wider = middle.format(", tax"), table.format(", SUM(tax) AS tax")
-    orders = shop.cluster.declare_topic("orders", value="json", partitions=2)
-    orders.write({"item": "tea", "n": 1, "tax": 10})
-    shop.sql(f"{middle.format('')} {table.format('')} SELECT * FROM sums; {wider[0]} {wider[0]} REBUILD sums")
-    assert not warned()
-    orders.write({"item": "tea", "n": 1, "tax": 5})
-    assert shop.sql(f"{wider[1]} REBUILD sums; SELECT tax FROM sums")[0].tax == 5
-    shop.warning("column-added-later")
-    shop.sql("REBUILD sums WITH (allow_loss=true)")
-    shop.sql(f"DROP TABLE sums DELETE TOPIC; DROP STREAM middle DELETE TOPIC; {''.join(wider)}")
-    assert shop.sql("SELECT tax FROM sums")[0].tax == 15 and not warned()

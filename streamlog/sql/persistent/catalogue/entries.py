@@ -82,8 +82,6 @@ class CatalogueEntry(msgspec.Struct):
     """The class that the query writes, if its topic was declared when the query last started."""
     create_target: str | None = None
     """The CREATE statement that an INSERT query implies, if its target is a declared topic."""
-    column_starts: dict[str, list[int]] = {}
-    """For each column that a replacement added to a stream, in lowercase, its first offset in each partition."""
     has_earlier_rows: bool = False
     """Whether an edit has left rows of an earlier query in the table, and no rebuild has followed."""
     accepts_earlier_rows: bool = False
