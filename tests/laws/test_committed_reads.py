@@ -1,12 +1,13 @@
 """Law 11: every reader of streamlog's own API gets only committed records, unless it asks for the others."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
 import streamlog
 from streamlog import aio
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.resent_copies import copy_headers
 from streamlog.streams import Streams
 from tests.support.backend_kinds import KINDS, cluster_of_kind
@@ -88,6 +89,34 @@ def test_resent_copy_reaches_only_its_group(kind, level, tmp_path):
         assert partition_read(cluster) == [b"paid"]
         assert columns(cluster, group_id="run", enable_auto_commit=False) == [b"paid", b"copy"]
         assert run(cluster, isolation_level=level) == [b"paid", b"copy"]
+
+
+@pytest.mark.parametrize("max_records", [1, 500])
+def test_first_transaction_that_begins_during_a_fetch_stays_hidden(max_records):
+    with (
+        streamlog.open(":memory:", brokers=3) as cluster,
+        cluster.consumer() as consumer,
+        ExitStack() as stack,
+    ):
+        cluster.declare_topic("orders", value=bytes, partitions=2, replication_factor=3)
+        with cluster.producer() as producer:
+            producer.send("orders", b"paid", partition=1)
+        consumer.assign([("orders", 1)])
+        consumer.seek(("orders", 1), 0)
+        backend = engine_of(consumer).backend
+        fetch = backend._unchecked_fetch
+        if fetch is None:
+            pytest.skip("needs the C extension")
+
+        def begin_and_fetch(count):
+            producer = stack.enter_context(cluster.producer(transactional_id="t"))
+            stack.enter_context(producer.transaction())
+            producer.send("orders", b"open", partition=1).result()
+            return fetch(count)
+
+        backend._unchecked_fetch = begin_and_fetch
+        records = consumer.poll(10, max_records) + consumer.poll(0)
+        assert [record.value for record in records] == [b"paid"]
 
 
 def test_asyncio_group_skips_aborted_records(tmp_path):

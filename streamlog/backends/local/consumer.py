@@ -24,6 +24,7 @@ from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import UNAVAILABLE_ERRORS, call_any_coordinator
+from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import (
     ClosedError,
     IllegalGenerationError,
@@ -76,10 +77,11 @@ class LocalBackend:
         self._key_order = KeyOrder(cluster, engine)
         self._matched: tuple[tuple[int, Pattern[str]] | None, tuple[str, ...]] = (None, ())
         # The C fast path for `_fetch_ready`, used while a full partition fetch still fits in
-        # `fetch_max_bytes`.
-        self._fast_fetch = (
-            None if self.gate or self._leaders.rack else _native_fetch(cluster, self.watcher, engine)
-        )
+        # `fetch_max_bytes`. It leaves logs with producer IDs to Python, which hides transactions and skips resent copies.
+        self._fast_fetch = self._unchecked_fetch = None
+        if not (self.gate or self._leaders.rack):
+            self._fast_fetch = _native_fetch(cluster, self.watcher, engine, "read_committed")
+            self._unchecked_fetch = _native_fetch(cluster, self.watcher, engine, "read_uncommitted")
         self._fast_fetch_bytes_max = config.fetch_max_bytes - config.max_partition_fetch_bytes
         is_plain = (
             engine.deserialize_key is None is engine.deserialize_value and not engine.offsets.may_find_none
@@ -173,7 +175,7 @@ class LocalBackend:
                 and not self._key_order.awaited  # C does not know the limits
                 and self.fetched_bytes <= self._fast_fetch_bytes_max
             ):
-                found: AssignedPartition | None = self._fast_fetch(0)
+                found: AssignedPartition | None = self._fast_fetch(0) or self._fetch_unchecked(0)
                 if found is not None:
                     self.fetched_bytes += found.fetched_bytes
                     return found
@@ -203,9 +205,29 @@ class LocalBackend:
         ):
             return None
         found: list[Record] | AssignedPartition | None = self._fast_fetch(count_max)  # type: ignore[misc]
+        if found is None:
+            found = self._fetch_unchecked(count_max)
         if type(found) is AssignedPartition:
             self.fetched_bytes = found.fetched_bytes
         return found
+
+    def _fetch_unchecked(self, count_max: int) -> Any:
+        """Use the C extension also for the logs of idempotent producers, until the cluster has its first transaction."""
+        if self._unchecked_fetch is None or not self.watcher.ready:
+            return None
+        found = None if TRANSACTION_STATE_TOPIC in self._cluster.topics else self._unchecked_fetch(count_max)
+        if TRANSACTION_STATE_TOPIC not in self._cluster.topics:
+            return found
+        self._unchecked_fetch = None
+        if found is not None:  # that transaction has begun during the fetch, so fetch those records again
+            engine = self._engine
+            if type(found) is list:
+                engine.rewind(
+                    engine.assigned[TopicPartition(found[0].topic, found[0].partition)], found[0].offset
+                )
+            else:
+                engine.rewind(found, found.position)
+        return None
 
     def fetch_again(self, assigned: AssignedPartition | None) -> None:
         """Mark a partition as having more to fetch.
@@ -446,7 +468,7 @@ class LocalBackend:
 
 
 def _native_fetch(
-    cluster: LogBackend, watcher: Watcher, engine: ConsumerEngine
+    cluster: LogBackend, watcher: Watcher, engine: ConsumerEngine, level: str
 ) -> Callable[[int], Any] | None:
     """Return the C function that fetches this consumer's next records, with its options bound.
 
@@ -456,7 +478,6 @@ def _native_fetch(
         return None
     config = engine.config
     bytes_max = config.max_partition_fetch_bytes
-    level = "read_committed"  # leaves logs with transactions to Python, which also skips resent copies
     check_crcs = config.check_crcs
     arguments = watcher, Watcher, cluster, LogReader
     return partial(speedups.fetch_ready, *arguments, bytes_max, level, check_crcs, engine.filled)

@@ -45,6 +45,7 @@ class KeyOrder:
 
     def __init__(self, cluster: LogBackend, engine: ConsumerEngine) -> None:
         self._cluster = cluster
+        self._brokers = cast("WritableBackend", cluster)  # a read-only cluster has no group members
         self._engine = engine
         self.awaited: dict[str, Ends] = {}
         """For each topic whose partitions have limits, the growth that is not passed yet."""
@@ -72,7 +73,7 @@ class KeyOrder:
         Raises:
             StreamlogTimeoutError: Another member has committed nothing for `max_poll_interval_ms`.
         """
-        version = cast("WritableBackend", self._cluster).metadata_version
+        version = self._brokers.metadata_version
         if version != self._version:
             self._load_growths()
             self._version = version

@@ -112,7 +112,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
 
         If the calling thread or task leaves its loop over the list early, the next poll returns the records that the
         loop did not reach, and no commit includes them. That does not apply once the list has been sliced, copied or
-        reversed, or iterated elsewhere.
+        reversed, or iterated elsewhere. Nor does it apply to a consumer that has neither a group nor formats.
 
         Args:
             timeout: Maximum time to wait for the first record, in seconds. With 0, only records that are

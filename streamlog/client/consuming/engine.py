@@ -25,6 +25,7 @@ Sources: Kafka ClassicKafkaConsumer, KIP-62.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Sequence, Sized
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -90,6 +91,11 @@ class ConsumerEngine:
         self.config = config
         self.runtime = cluster.runtime
         self.clock = cluster.runtime.clock
+        self.plain_list_max = 1
+        """The length up to which `poll` returns a plain list, and so does not follow the loops over it.
+
+        There is no limit for a consumer of bytes without a group, whose polls a copy would make much slower.
+        """
         self._set_deserializers(config.key_deserializer, config.value_deserializer)
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
@@ -107,8 +113,6 @@ class ConsumerEngine:
         self.last_stored: list[Record] = []
         """The records of the last poll before deserialization. It is empty if there are no deserializers."""
         self.last_poll = LastPoll()
-        self.plain_list_max = 1
-        """The length up to which `poll` need not follow the loops over its list."""
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
 
@@ -257,7 +261,8 @@ class ConsumerEngine:
 
         Call this through `run_step`.
         """
-        self._end_last_poll()
+        if self.last_poll.delivered or self.last_poll.returned is not None:
+            self._end_last_poll()
         now_ms = self.clock.monotonic_ms()
         self.traffic.last_poll_ms = now_ms
         deadline_ms = now_ms + timeout_ms
@@ -334,6 +339,9 @@ class ConsumerEngine:
             self.deserialize_key = record_deserializer(key, "key_deserializer")
             self.deserialize_value = record_deserializer(value, "value_deserializer")
             self._batch_decoder = BatchDecoder(key, value)
+        is_raw = self.config.group_id is None and key is None and value is None
+        if self.plain_list_max:
+            self.plain_list_max = sys.maxsize if is_raw else 1
         self._may_block: list[Callable[[Record], bool]] = [
             deserializer.may_block
             for deserializer in (self.deserialize_key, self.deserialize_value)
@@ -609,7 +617,8 @@ class ConsumerEngine:
             self.membership.wake_with(waiter)
         self.commits.waiter = for_commits
         self._find_poller = Poller  # the task replaces it when it receives the records
-        self.plain_list_max = 0  # a loop shows that a task has received them
+        if self.config.group_id is not None:
+            self.plain_list_max = 0  # a loop shows that a task has received them
 
     # -- closing ---------------------------------------------------------------------------------------------
 

@@ -81,12 +81,9 @@ class PolledList(list[ItemT]):
         There are none if the list was never iterated, was iterated by another thread or task than its owner, or was
         sliced, copied or reversed.
         """
-        if (
-            not self._iterators
-            or self._is_use_unknown
-            or not (left := min(map(length_hint, self._iterators)))
-        ):
+        if not self._iterators or self._is_use_unknown or not length_hint(self._iterators[-1]):
             return []
+        left = min(map(length_hint, self._iterators))
         indexes = self._indexes or ()
         return [
             list.__getitem__(self, index)

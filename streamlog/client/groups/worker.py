@@ -252,7 +252,6 @@ class GroupWorker:
         """
         run = self._run
         current_worker.set(self)
-        engine_of(self.consumer).is_worker = True
         while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
             self._must_repeat = False
             run.log.flush_if_due()
@@ -309,7 +308,9 @@ class GroupWorker:
             self._run.log.warn("waits for the schema registry", "waiting for the schema registry: %s", error)
             await self._sleep(SLICE_MS)
             records = []
-        self._run.recorder.add_missed(engine_of(self.consumer).gaps.take_count())
+        engine = engine_of(self.consumer)  # an asyncio worker has its consumer only after the first call
+        engine.is_worker = True
+        self._run.recorder.add_missed(engine.gaps.take_count())
         handled = await self._handle(records)
         return handled, records[len(handled.records) :]
 
