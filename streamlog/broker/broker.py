@@ -41,7 +41,7 @@ from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending, RequestHandler, Tick, Turn
 from streamlog.config import ClusterConfig, TopicConfig
-from streamlog.core.cluster.cluster_image import TopicImage
+from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
 from streamlog.core.cluster.topic_changes import is_indexed
 from streamlog.core.replica.key_claims import KeyClaims
 from streamlog.errors import (
@@ -110,6 +110,16 @@ class Broker(RequestHandler):
     def __repr__(self) -> str:
         return f"Broker({self.id}, {len(self.partitions)} partitions loaded, {self.turns_total} turns)"
 
+    @property
+    def image(self) -> ClusterImage:
+        """The metadata that this broker knows, which is out of date if it is cut off from the controller."""
+        return self.metadata.image if self.replication is None else self.replication.peers.image_of(self.id)
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether this broker is cut off from the controller."""
+        return self.image is not self.metadata.image
+
     # -- partitions ------------------------------------------------------------------------------------------
 
     def partition(self, topic: str, number: int) -> Partition:
@@ -177,7 +187,7 @@ class Broker(RequestHandler):
             return loaded
 
     def topic_config(self, topic: TopicImage) -> TopicConfig:
-        config = TopicConfig.with_overrides(topic.config, self.config)
+        config = TopicConfig.with_overrides(topic.overrides(self.config), self.config)
         self.flushing.learn(config)
         return config
 

@@ -496,7 +496,7 @@ class BrokerCluster:
         return image.topic_id, [settled_view_of(self.partition(name, number)) for number in numbers]
 
     def topic_config(self, name: str) -> TopicConfig:
-        return TopicConfig.with_overrides(self.topic(name).config, self.config)
+        return TopicConfig.with_overrides(self.topic(name).overrides(self.config), self.config)
 
     def topic_options(self, name: str) -> dict[str, str]:
         return self.topic_config(name).dotted()

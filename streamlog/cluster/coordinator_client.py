@@ -69,6 +69,25 @@ def find_coordinator(cluster: BrokerCluster, kind: type[CoordinatorRequest], nam
         raise not_available(cluster, kind, name, error) from error
 
 
+def known_coordinator(broker: Broker, kind: type[CoordinatorRequest], name: str) -> int:
+    """Return the ID of the broker that coordinates `name` as far as `broker` knows, or -1. It may be down."""
+    topic = broker.image.topics.get(COORDINATORS[kind].topic)
+    return (
+        -1 if topic is None else topic.partitions[coordinator_partition(name, len(topic.partitions))].leader
+    )
+
+
+def coordinator_for(cluster: BrokerCluster, broker: Broker, transactional_id: str) -> Broker:
+    """Return the transaction coordinator that `broker` would ask. Raises CoordinatorNotAvailableError."""
+    if not cluster.is_replicated or cluster.peers.network.is_perfect:
+        return find_coordinator(cluster, TransactionRequest, transactional_id)
+    coordinator = cluster.peers.running(known_coordinator(broker, TransactionRequest, transactional_id))
+    if coordinator is None or cluster.peers.network.is_cut(broker.id, coordinator.id):
+        error = NetworkError(f"broker {broker.id} cannot reach it")
+        raise not_available(cluster, TransactionRequest, transactional_id, error)
+    return coordinator
+
+
 def not_available(
     cluster: BrokerCluster, kind: type[CoordinatorRequest], name: str, error: StreamlogError
 ) -> CoordinatorNotAvailableError:

@@ -2,8 +2,8 @@
 
     stop    Controlled shutdown: followers catch up, leaderships and high watermarks are handed over, and
             accepted requests finish.
-    crash   The connection breaks: queued requests are rejected, peers notice immediately, and nothing is
-            synced.
+    crash   The connection breaks: queued requests are rejected, and nothing is synced. The controller notices
+            immediately, or after the session timeout if the cluster has a listener.
     pause   The broker stops processing and sends no replies until `resume`. The controller fences it after
             the session timeout.
     start   The broker restarts on the same directory: it registers, is unfenced by its first lease, and
@@ -195,7 +195,11 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     cluster.close_environment(broker.environment)
     report = partial(_report_lost, cluster, broker)
     try:
-        report()
+        if abruptly and cluster.listeners:
+            peers.last_fault_ms = now_ms = cluster.runtime.clock.monotonic_ms()
+            peers.unnoticed_crashes.add(broker_id, now_ms + cluster.config.broker_session_timeout_ms)
+        else:
+            report()
     except StorageError:
         # Retry the report later, or failover would have to wait for the broker's session to expire.
         peers.retries.later((BrokerLost, broker), report)
@@ -242,6 +246,8 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
         if broker_id not in peers.starting:
             raise IllegalStateError(f"broker {broker_id} is already running", broker_id=broker_id)
         _leave(cluster, half_started, abruptly=True)
+    # Kafka would reject the registration until the previous session has expired.
+    peers.unnoticed_crashes.report(broker_id)
     _close_left_open(cluster, cluster.directory.broker_path(broker_id))
     peers.starting[broker_id] = None
     broker = cluster.new_broker(broker_id, open_stores(cluster, broker_id)[broker_id])
@@ -263,6 +269,7 @@ def start(cluster: BrokerCluster, broker_id: int) -> None:
             listener.endpoints[broker_id].admit_clients()
     metadata.call(RenewLease(broker_id), CONTROL_WAIT_MS)
     peers.keep_lease(broker, cluster.runtime.clock.monotonic_ms())
+    peers.update_images()
     _report(cluster, broker_id, "starts")
     _catch_up(cluster, broker)
     broker.coordinators.load_unfinished()

@@ -79,7 +79,8 @@ def read_partitions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
     counts = {broker_id: dict.fromkeys(COUNTED, 0) for broker_id in sorted(image.brokers)}
     with _snapshots(cluster) as snapshots:
         for topic in list(cluster.topics.values()):
-            isr_min = int(topic.config.get("min.insync.replicas", cluster.config.min_insync_replicas))
+            config = cluster.config
+            isr_min = int(topic.overrides(config).get("min.insync.replicas", config.min_insync_replicas))
             for number, partition in enumerate(topic.partitions):
                 facts = _replica_facts(partition, isr_min)
                 _count_partition(counts, snapshots, partition, facts)

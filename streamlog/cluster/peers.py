@@ -14,7 +14,8 @@ broker.
 Invariants:
  1. `running(id)` returns the serving broker or None. A restarted broker is a new object on the same
     directory.
- 2. A broker that is cut off from `metadata` cannot renew its lease, propose an ISR or learn of a new role.
+ 2. A broker that is cut off from `metadata` cannot renew its lease or propose an ISR. It takes its roles from
+    the image that it last saw (`image_of`), and reports that image to Kafka clients.
  3. Every notification also marks the partition as changed, so a thread that misses a wake-up still sees the
     change on its next check.
 
@@ -37,6 +38,7 @@ from streamlog.broker.turns.retries import Retries
 from streamlog.cluster.dispatching import Dispatcher
 from streamlog.cluster.message_link import MessageLink
 from streamlog.cluster.metrics_replication import ReplicationCounts
+from streamlog.cluster.unnoticed_crashes import UnnoticedCrashes
 from streamlog.core.cluster.cluster_image import (
     NO_LEADER,
     BrokerFenced,
@@ -91,7 +93,10 @@ class Peers:
         self.fetch_scheduler = FetchScheduler(cluster.runtime)
         self.copy_delay = CopyDelay(self)
         self.last_fault_ms = self._clock.monotonic_ms()
-        """The last time at which a broker was paused or the network was changed."""
+        """The last time at which a broker was paused or crashed unnoticed, or the network was changed."""
+        self.unnoticed_crashes = UnnoticedCrashes(cluster.metadata)
+        self._last_seen: dict[int, ClusterImage] = {}
+        """The image of each running broker that is cut off from the metadata log."""
         self.retries = Retries(cluster.runtime)
         self._next_rebalance_ms = 0
         self._note: Callable[[str], None] | None = getattr(cluster.runtime, "note", None)
@@ -122,6 +127,18 @@ class Peers:
     def image(self) -> ClusterImage:
         return self._cluster.metadata.image
 
+    def image_of(self, broker_id: int) -> ClusterImage:
+        """Return the metadata that a broker knows, which is out of date if it is cut off from the controller."""
+        return self._last_seen.get(broker_id) or self._cluster.metadata.image
+
+    def update_images(self) -> None:
+        """Freeze the image of each broker that has been cut off, and drop those of the brokers that are not."""
+        self._last_seen = {
+            broker.id: self._last_seen.get(broker.id) or self._cluster.metadata.copy_image()[1]
+            for broker in self.brokers()
+            if not self.can_reach_metadata(broker.id)
+        }
+
     def trace(self, text: str) -> None:
         """Add a line to the simulation's trace."""
         if self._note is not None:
@@ -148,10 +165,6 @@ class Peers:
         """Return the running brokers, sorted by id."""
         return [broker for _, broker in sorted(self._running.items())]
 
-    def is_online(self, broker_id: int) -> bool:
-        """Return whether a broker is running and has not been fenced."""
-        return broker_id in self._running and not self.image.brokers[broker_id].fenced
-
     def joined(self, broker: Broker) -> None:
         """Record that a broker is serving, and start its lease thread. Safe to repeat."""
         if self._running.get(broker.id) is not broker:
@@ -177,6 +190,7 @@ class Peers:
     def left(self, broker: Broker) -> list[Callable[[], object]]:
         """Record that a broker has stopped. Return functions that join its threads. Safe to repeat."""
         self._running.pop(broker.id, None)
+        self._last_seen.pop(broker.id, None)
         self.clear_fetcher_cache()
         return self._stop_threads(broker.id)
 
@@ -203,6 +217,7 @@ class Peers:
         """Stop all threads."""
         self._closed = True
         self.retries.stop()
+        self.unnoticed_crashes.stop()
         self.copy_delay.stop()
         self.fetch_scheduler.stop()
         ends = [
@@ -400,7 +415,8 @@ class Peers:
             lease.wake()
 
     def end_delays(self) -> None:
-        """Remove the delays of all links, and let the followers copy the records that were delayed."""
+        """End the delays of links and failovers, and let the followers copy the records that were delayed."""
+        self.unnoticed_crashes.report_all()
         remove_delays(self.network)
         self.copy_delay.copy_all_now()
 
@@ -410,9 +426,12 @@ class Peers:
             fetcher.retry_now()
         for link in list(self._links.values()):
             link.wake()
+        self.unnoticed_crashes.wake()
 
     def _on_network_change(self) -> None:
         self.last_fault_ms = self._clock.monotonic_ms()
+        if not self._closed:
+            self.update_images()
         self.wake_delayed()
         for broker in self.brokers():
             if self.can_reach_metadata(broker.id):

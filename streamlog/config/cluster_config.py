@@ -336,7 +336,9 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         int, _FACTOR, "Ignored. `__transaction_state` has one replica per broker, up to three."
     ] = 3
     transaction_state_log_min_isr: Annotated[
-        int, _COUNT, "Ignored. In Kafka, `min.insync.replicas` for `__transaction_state`."
+        int,
+        _COUNT,
+        "`min.insync.replicas` for `__transaction_state`, at most its number of replicas. Below it, transactions wait.",
     ] = 2
     transaction_max_timeout_ms: Annotated[
         int, Integer(1, INT32_MAX), "Maximum `transaction_timeout_ms` that a producer may request."

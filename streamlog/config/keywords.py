@@ -204,7 +204,7 @@ class ClusterOptions(_IgnoredByClusters, total=False):
     transaction_state_log_replication_factor: int
     """Ignored. `__transaction_state` has one replica per broker, up to three."""
     transaction_state_log_min_isr: int
-    """Ignored. In Kafka, `min.insync.replicas` for `__transaction_state`."""
+    """`min.insync.replicas` for `__transaction_state`, at most its number of replicas. Below it, transactions wait."""
     transaction_max_timeout_ms: Duration
     """Maximum `transaction_timeout_ms` that a producer may request."""
     transaction_abort_timed_out_transaction_cleanup_interval_ms: Duration

@@ -242,24 +242,25 @@ class ElrKeepsLeavers(Checker):
     """
 
     def __init__(self) -> None:
-        self._default_min_isr: int | None = None  # None if eligible leader replicas are disabled
+        self._config: ClusterConfig | None = None  # None if eligible leader replicas are disabled
         self.elections = 0
 
     def on_config(self, config: ClusterConfig) -> None:
-        self._default_min_isr = config.min_insync_replicas if config.eligible_leader_replicas else None
+        self._config = config if config.eligible_leader_replicas else None
 
     def on_image(
         self, topic: TopicImage, number: int, before: PartitionImage | None, after: PartitionImage
     ) -> None:
         where = f"{topic.name}-{number}: {before} => {after}"
-        if self._default_min_isr is None:
+        if self._config is None:
             if after.elr or not after.isr:
                 self.fail(f"{where}, although the option is off")
             return
         if before is None or topic.config.get(UNCLEAN) == "true":
             return
         self.elections += after.leader in before.elr
-        min_isr = min(int(topic.config.get(MIN_ISR, self._default_min_isr)), len(after.replicas))
+        configured = topic.overrides(self._config).get(MIN_ISR, self._config.min_insync_replicas)
+        min_isr = min(int(configured), len(after.replicas))
         leavers = set(before.isr).intersection(after.replicas).difference(after.isr)
         if len(after.isr) < min_isr and not leavers.issubset(after.elr):
             self.fail(f"{where}: the brokers {sorted(leavers)} should be eligible")

@@ -6,7 +6,7 @@ effect.
 
 A jump does not evict group members. Brokers treat it as a suspension of the whole process, as when a laptop
 sleeps, and do not expire the members whose deadlines passed during the jump. The skipped time does count against
-a broker that is paused or cut off from the controller, and toward the delay of a slow disk or link.
+a broker that is paused, crashed or cut off from the controller, and toward the delay of a slow disk or link.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ class MovingClock:
     """A clock that follows the system clock and that a test can move ahead.
 
     Use it to test retention, transaction timeouts, offset expiry and scheduled jobs without waiting.
-    Advancing the clock does not evict members from consumer groups. It does expire the session of a paused or
-    isolated broker.
+    Advancing the clock does not evict members from consumer groups. It does expire the session of a crashed, paused
+    or isolated broker.
 
     Example:
         ```python
@@ -165,6 +165,7 @@ def restoring_wall_time(clock: MovingClock) -> Iterator[None]:
 
 def _expire_silent_brokers(cluster: BrokerCluster, now_ms: int) -> None:
     """Send the other brokers' heartbeats now, so that a failover that is due has happened when `advance` returns."""
+    cluster.peers.unnoticed_crashes.report_due(now_ms)
     if silent := cluster.metadata.controller.leases.silent:
         for broker in cluster.brokers:
             if broker.id not in silent:

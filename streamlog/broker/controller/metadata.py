@@ -203,7 +203,8 @@ class MetadataLog(RequestHandler):
         # A dynamic default is read from the image, because `configure` is called only some time after it has
         # changed. A decision in between could make replicas eligible under a minimum that no longer applies.
         defaults = self.image.broker_configs.get(cluster_image.CLUSTER_DEFAULT, {})
-        return int(topic.config.get(MIN_ISR_OPTION, defaults.get(MIN_ISR_OPTION, given.min_insync_replicas)))
+        default = defaults.get(MIN_ISR_OPTION, given.min_insync_replicas)
+        return int(topic.overrides(given).get(MIN_ISR_OPTION, default))
 
     # -- deciding --------------------------------------------------------------------------------------------
 

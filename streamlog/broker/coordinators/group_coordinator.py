@@ -28,7 +28,7 @@ from streamlog.core.group.group_draft import GroupChanged, OffsetsHeld, OffsetsS
 from streamlog.core.group.group_machine import GroupMachine
 from streamlog.core.group.group_records import decode_key
 from streamlog.core.group.group_state import GroupLimits, State
-from streamlog.core.machine import Decision
+from streamlog.core.machine import IMMEDIATE_TOKEN, Decision
 from streamlog.errors import InvalidProducerEpochError, StreamlogError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
@@ -109,6 +109,12 @@ class GroupCoordinator(Coordinator):
             self._broker.wait_until_finished(turn)
         return offsets
 
+    def has_unreplicated_writes(self, group_id: str) -> bool:
+        """Return whether this broker coordinates a group, and its partition has records above the high watermark."""
+        partition = self.home_of(group_id)
+        state = partition.state
+        return partition.serves and state.high_watermark < state.log_end_offset
+
     def expire(self) -> None:
         """Ask every group to expire its old offsets, without waiting for the result."""
         event = events.ExpireOffsets(self._broker.config.offsets_retention_minutes * 60_000)
@@ -151,6 +157,11 @@ class GroupCoordinator(Coordinator):
     def decide_event(self, turn: Turn, staged: MachineDraft, pending: Pending, event: Any) -> object:
         if staged.decisions and staged.machine.state is State.DEAD:
             return DEFER  # the group was deleted in this turn; the next turn gets a new one
+        if type(event) is events.AwaitReplication:
+            self.stage(
+                turn, staged, Decision([], [], [(IMMEDIATE_TOKEN, None)], awaits_replication=True), pending
+            )
+            return None
         hosted = staged.hosted
         unknown = None
         if isinstance(event, events.OffsetCommit):
@@ -160,6 +171,8 @@ class GroupCoordinator(Coordinator):
         else:
             event = self.with_token(pending, event)
         decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
+        if type(event) is events.Heartbeat and event.awaits_replication:
+            decision = msgspec.structs.replace(decision, awaits_replication=True)
         if unknown:
             for _, answer in decision.replies:
                 if type(answer) is events.OffsetCommitReply:

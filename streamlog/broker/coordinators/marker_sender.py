@@ -10,7 +10,8 @@ Invariants:
  1. No marker is sent until the Prepare record is below its partition's high watermark.
  2. A transaction is complete once each of its partitions that still exists has a replicated marker.
  3. An EndTxn request is answered once: when the transaction is complete, when its wait expires (the outcome
-    is still final), or when another broker becomes the coordinator.
+    is still final), or when another broker becomes the coordinator. A Kafka client's wait also ends if one of
+    the partitions is unavailable, because Kafka does not wait for markers at all.
 
 Source: Kafka TransactionMarkerChannelManager.
 """
@@ -21,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.requests.api import MarkersWritten, TransactionRequest, WriteMarkers
 from streamlog.broker.turns.pending import Pending, Turn
+from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.core.transaction.transaction import State, TransactionState
 from streamlog.errors import (
     InvalidProducerEpochError,
@@ -45,6 +47,7 @@ class DecidedTransaction:
     """A prepared transaction whose markers are being written."""
 
     __slots__ = (
+        "check_at_ms",
         "requester",
         "end_offset",
         "left",
@@ -74,11 +77,19 @@ class DecidedTransaction:
         self.requester: Pending | None = None
         """The EndTxn request, if any. It is parked in `coordinator_shard.CoordinatorShard.waiting`."""
         self.reply_by_ms = NEVER_MS
+        self.check_at_ms = NEVER_MS
+        """The time of the next check of whether `requester` can be answered before the transaction is complete."""
 
     def __repr__(self) -> str:
         return (
             f"DecidedTransaction({self.transactional_id!r}, {self.state.state.name}, {len(self.left)} left)"
         )
+
+    def hold(self, requester: Pending, wait_ms: int, now_ms: int) -> None:
+        """Keep an EndTxn request waiting for the markers."""
+        self.requester = requester
+        self.reply_by_ms = now_ms + wait_ms
+        self.check_at_ms = now_ms + REPLICATED_POLL_MS if self.state.is_remote else self.reply_by_ms
 
     @property
     def is_replicated(self) -> bool:
@@ -141,7 +152,7 @@ class MarkerSender:
 
     def next_deadline_ms(self) -> int | None:
         return min(
-            [min(completion.send_at_ms, completion.reply_by_ms) for completion in list(self._open.values())],
+            [min(completion.send_at_ms, completion.check_at_ms) for completion in list(self._open.values())],
             default=None,
         )
 
@@ -152,17 +163,35 @@ class MarkerSender:
         """
         overdue: list[DecidedTransaction] = []
         for completing in list(self._open.values()):
-            if completing.reply_by_ms <= turn.now_ms and completing.requester and completing.is_replicated:
-                overdue.append(completing)
+            if completing.check_at_ms <= turn.now_ms:
+                completing.check_at_ms = (
+                    turn.now_ms + REPLICATED_POLL_MS if completing.requester else NEVER_MS
+                )
+                has_waited = completing.reply_by_ms <= turn.now_ms
+                if completing.is_replicated and (
+                    has_waited or any(map(self._is_unavailable, completing.left))
+                ):
+                    overdue.append(completing)
             if completing.send_at_ms <= turn.now_ms:
                 pause_ms = MARKERS_RESEND_MS if completing.is_replicated else REPLICATED_POLL_MS
                 completing.send_at_ms = turn.now_ms + pause_ms  # kept even if this turn is discarded
                 self._broker.after_turn(turn, lambda completion=completing: self.send(completion))  # type: ignore[misc]
-            if completing.reply_by_ms <= turn.now_ms:
-                completing.reply_by_ms = (
-                    turn.now_ms + REPLICATED_POLL_MS if completing.requester else NEVER_MS
-                )
         return overdue
+
+    def _is_unavailable(self, key: tuple[str, int]) -> bool:
+        """Return whether a fault keeps a partition from committing a marker promptly."""
+        peers, config = self._peers, self._broker.config
+        try:
+            topic = peers.image.topic(key[0])
+            partition = topic.partition(key[1])
+        except UnknownTopicOrPartitionError:
+            return False
+        minimum = int(topic.overrides(config).get("min.insync.replicas", config.min_insync_replicas))
+        return (
+            len(partition.isr) < effective_min_isr(minimum, len(partition.replicas))
+            or not peers.is_prompt(self._broker.id, partition.leader)
+            or not all(peers.is_healthy(replica, partition.leader) for replica in partition.isr)
+        )
 
     # -- markers, outside of turns ---------------------------------------------------------------------------
 

@@ -41,8 +41,10 @@ from streamlog.core.transaction.transaction_events import (
 from streamlog.core.transaction.transaction_machine import TransactionMachine
 from streamlog.errors import (
     ConcurrentTransactionsError,
+    CoordinatorNotAvailableError,
     InvalidTransactionTimeoutError,
     NotCoordinatorError,
+    NotEnoughReplicasError,
     StreamlogError,
     TransactionAbortableError,
     UnknownTopicOrPartitionError,
@@ -62,7 +64,7 @@ if TYPE_CHECKING:
 
 EXPIRED_PER_CHECK_MAX: Final = 1_000
 ABORT_RETRY_MS: Final = 10_000
-"""The retry interval for a transaction that cannot be aborted because one of its partitions is corrupt."""
+"""The retry interval for a transaction that cannot be aborted, because a partition is corrupt or the ISR too small."""
 
 
 class TransactionCoordinator(Coordinator):
@@ -152,10 +154,25 @@ class TransactionCoordinator(Coordinator):
         if kind is MarkersWritten:
             self._note_markers(turn, staged, pending, event)
         elif kind is not InitProducerId or self._abort_previous(turn, staged, pending, event):
-            self.stage(turn, staged, staged.machine.handle(event, turn.now_ms, turn.wall_ms), pending)
+            decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
+            if decision.records:
+                self._check_min_isr(turn, staged)
+            self.stage(turn, staged, decision, pending)
             if kind is ExpireTransactionalId:
                 turn.effects.append(partial(self._forget, staged.hosted))
         return None
+
+    def _check_min_isr(self, turn: Turn, staged: MachineDraft) -> None:
+        """Reject a change that cannot be replicated now, so that it does not take effect after its request has failed."""
+        if self._broker.replication is not None:
+            try:
+                self._broker.replication.check_leads(turn, staged.hosted.partition.draft(turn), -1)
+            except NotEnoughReplicasError as error:
+                raise CoordinatorNotAvailableError(
+                    f"transactions are unavailable, because {staged.hosted.partition.name} has too few in-sync "
+                    "replicas; start another broker, or open the cluster with a lower transaction_state_log_min_isr",
+                    transactional_id=staged.hosted.name,
+                ) from error
 
     def ask(self, turn: Turn, name: str, event: AddPartitions) -> None:
         """Add the partition of a Produce request to its transaction.
@@ -204,6 +221,7 @@ class TransactionCoordinator(Coordinator):
             rules.check_expected(machine.state, name, event.expected)
         if machine.state is None or machine.state.state is not State.ONGOING:
             return True
+        self._check_min_isr(turn, staged)
         self._complete_prepared(turn, staged, rules.aborting(machine.state, turn.wall_ms), None)
         staged.catch_up()
         if not staged.machine.state.is_decided:
@@ -240,6 +258,7 @@ class TransactionCoordinator(Coordinator):
             answer = prepared.producer_id, prepared.producer_epoch
             self.stage(turn, staged, machine.unchanged(answer), pending)
             return None
+        self._check_min_isr(turn, staged)
         if event.is_commit:
             if not are_written(turn, event.after):
                 return DEFER
@@ -313,8 +332,7 @@ class TransactionCoordinator(Coordinator):
         end_offset = turn.partition_drafts[home].log_end_offset
         completing = DecidedTransaction(staged.hosted.name, prepared, home, end_offset, turn.now_ms)
         if requester is not None:
-            completing.requester = requester
-            completing.reply_by_ms = turn.now_ms + requester.request.event.wait_ms  # type: ignore[attr-defined]
+            completing.hold(requester, requester.request.event.wait_ms, turn.now_ms)  # type: ignore[attr-defined]
         self.marker_sender.begin(turn, completing)
 
     def _note_markers(
@@ -357,6 +375,7 @@ class TransactionCoordinator(Coordinator):
     def stage_due(self, turn: Turn, staged: MachineDraft, decision: Decision[Any]) -> None:
         aborted = decision.changes[-1][0]
         try:
+            self._check_min_isr(turn, staged)
             self._written_here(turn, staged.hosted.partition, aborted)
         except StreamlogError:
             postponed = staged.machine.state, turn.now_ms + ABORT_RETRY_MS

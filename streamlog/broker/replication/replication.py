@@ -242,12 +242,13 @@ class Replication:
         """Give this replica the role that the cluster image assigns to it."""
         if turn.shard_drafts:
             self._broker.coordinators.write_staged(turn)  # staged under the previous role
-        image = self.peers.image
-        topic = image.topics.get(partition.topic)
-        if topic is None or topic.topic_id != partition.topic_id:
-            return  # the topic was deleted, and a DropTopic will follow
+        topic = self._broker.image.topics.get(partition.topic)
+        if topic is None or topic.topic_id != partition.topic_id or partition.number >= len(topic.partitions):
+            return  # a DropTopic will follow, or this broker is isolated and has not heard of the partition
         of = topic.partitions[partition.number]
         if self._broker.id not in of.replicas:
+            if self._broker.is_isolated:
+                return  # it may have been given the replica since
             self._broker.on_coordinator_moved(turn, partition)
             partition.draft(turn).lead(None)  # rejects later requests in this turn
             turn.effects.append(lambda: self._broker.drop_logs([partition.log_id]))  # it was reassigned
@@ -336,7 +337,7 @@ class Replication:
     ) -> None:
         """Update the ISR, replicas and unavailable brokers of a partition that this broker still leads."""
         partition = draft.partition
-        epochs = {broker_id: known.broker_epoch for broker_id, known in self.peers.image.brokers.items()}
+        epochs = {broker_id: known.broker_epoch for broker_id, known in self._broker.image.brokers.items()}
         updated = rules.updated(
             leadership=leadership,
             replicas=of.replicas,
@@ -389,7 +390,7 @@ class Replication:
         self._broker.force_enqueue(Reconcile())
 
     def _unavailable(self, of: PartitionImage) -> frozenset[int]:
-        image = self.peers.image
+        image = self._broker.image
         return frozenset(broker for broker in of.replicas if not image.is_active(broker))
 
     # -- appending as the leader -----------------------------------------------------------------------------

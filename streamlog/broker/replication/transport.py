@@ -53,6 +53,9 @@ class Transport(Protocol):
     def image(self) -> ClusterImage:
         """The current cluster metadata."""
 
+    def image_of(self, broker_id: int) -> ClusterImage:
+        """Return the metadata that a broker knows."""
+
     def trace(self, text: str) -> None:
         """Add a line to the simulation's trace."""
 

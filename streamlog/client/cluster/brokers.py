@@ -127,7 +127,8 @@ class BrokerHandle:
     def crash(self, lose_unsynced: bool = False) -> None:
         """Terminate the broker abruptly, like `kill -9`.
 
-        Requests in progress fail, and the controller detects the crash immediately.
+        Requests in progress fail. If the cluster has a listener, the broker keeps its partitions until its
+        session expires (`broker_session_timeout_ms`), as on Kafka. Otherwise they fail over immediately.
 
         Args:
             lose_unsynced: Also discard data that was not synced to disk, to simulate a power failure with

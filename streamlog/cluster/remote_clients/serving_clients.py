@@ -76,7 +76,7 @@ def check_leader_epoch(broker: Broker, partition: Partition, client_epoch: int) 
     """Check the client's leader epoch (KIP-320). Raises FencedLeaderEpochError, UnknownLeaderEpochError."""
     if client_epoch == NO_EPOCH:
         return
-    current_epoch = broker.metadata.image.partition(partition.topic, partition.number).leader_epoch
+    current_epoch = broker.image.partition(partition.topic, partition.number).leader_epoch
     if client_epoch != current_epoch:
         kind = FencedLeaderEpochError if client_epoch < current_epoch else UnknownLeaderEpochError
         raise kind(

@@ -81,6 +81,8 @@ class Heartbeat(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     member_id: str
     generation: int
     group_instance_id: str | None = None
+    awaits_replication: bool = False
+    """Whether the reply waits for the coordinator's earlier writes, as on Kafka. A Kafka client can observe that."""
 
 
 class ConsumerGroupHeartbeat(msgspec.Struct, frozen=True, kw_only=True):
@@ -174,6 +176,10 @@ class DeleteGroup(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 # ----------------------------------------------------------------------------------------------------------
 # Events from the host, which have no reply
 # ----------------------------------------------------------------------------------------------------------
+
+
+class AwaitReplication(msgspec.Struct, frozen=True, gc=False):
+    """A request that changes nothing. The coordinator replies when its earlier writes are replicated."""
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, gc=False):

@@ -46,7 +46,7 @@ def describe_cluster(exchange: Exchange) -> Message:
     brokers = brokers_of(exchange, with_fenced=exchange.message["include_fenced_brokers"])
     return {
         "cluster_id": exchange.listener.cluster_id,
-        "controller_id": exchange.cluster.metadata.image.controller_id,
+        "controller_id": exchange.broker.image.controller_id,
         "brokers": [
             {
                 "broker_id": broker["node_id"],
@@ -76,13 +76,14 @@ def describe_topic_partitions(exchange: Exchange) -> Message:
     """
     request = exchange.message
     cursor = request["cursor"]
-    names = sorted({topic["name"] for topic in request["topics"]}) or sorted(exchange.cluster.topics.copy())
+    known = exchange.broker.image.topics
+    names = sorted({topic["name"] for topic in request["topics"]}) or sorted(known.copy())
     left = max(1, request["response_partition_limit"])
     topics: list[Message] = []
     for name in names:
         if cursor is not None and name < cursor["topic_name"]:
             continue
-        image = exchange.cluster.topics.get(name)
+        image = known.get(name)
         if image is None:
             topics.append(
                 {

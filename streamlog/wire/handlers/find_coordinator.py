@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.requests.api import CoordinatorRequest, GroupRequest, TransactionRequest
-from streamlog.broker.requests.coordinator_api import coordinator_partition
-from streamlog.cluster.coordinator_client import ensure_topic
+from streamlog.cluster.coordinator_client import ensure_topic, known_coordinator
 from streamlog.errors import CoordinatorNotAvailableError, InvalidRequestError, StreamlogError
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import Message
@@ -54,15 +52,13 @@ def _coordinator(exchange: Exchange, kind: int, key: str) -> Message:
 
 
 def _endpoint(exchange: Exchange, kind: int, key: str) -> Endpoint:
-    cluster = exchange.cluster
     if kind not in KINDS:
         raise InvalidRequestError(
             f"unsupported coordinator type {kind}: expected 0 (group) or 1 (transaction)"
         )
-    ensure_topic(cluster, KINDS[kind])
-    image = cluster.topic(COORDINATORS[KINDS[kind]].topic)
-    leader = image.partitions[coordinator_partition(key, len(image.partitions))].leader
-    endpoint = exchange.listener.endpoints.get(leader)
-    if endpoint is None or endpoint.broker() is None:
+    if not exchange.broker.is_isolated:
+        ensure_topic(exchange.cluster, KINDS[kind])
+    endpoint = exchange.listener.endpoints.get(known_coordinator(exchange.broker, KINDS[kind], key))
+    if endpoint is None:
         raise CoordinatorNotAvailableError(f"no coordinator is currently available for {key!r}", group_id=key)
     return endpoint

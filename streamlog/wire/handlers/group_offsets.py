@@ -4,8 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.requests.coordinator_api import OffsetCommit, OffsetCommitReply, check_fetch
-from streamlog.errors import StreamlogError, UnknownTopicIdError, UnstableOffsetCommitError
+from streamlog.broker.requests.api import GroupRequest
+from streamlog.broker.requests.coordinator_api import (
+    AwaitReplication,
+    OffsetCommit,
+    OffsetCommitReply,
+    check_fetch,
+)
+from streamlog.errors import (
+    NotCoordinatorError,
+    StreamlogError,
+    UnknownTopicIdError,
+    UnstableOffsetCommitError,
+)
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.membership import submit_group_event
@@ -14,6 +25,8 @@ from streamlog.wire.protocol.codec import Message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from streamlog.broker.turns.pending import Pending
 
 NO_OFFSET: Final = -1
 
@@ -93,7 +106,7 @@ def partition_codes(request: Message, code: Callable[[str, int], int]) -> Messag
     }
 
 
-def offset_fetch(exchange: Exchange) -> Message:
+def offset_fetch(exchange: Exchange) -> None:
     """Handle OffsetFetch v1-10.
 
     Returns the committed offsets of the requested partitions, or all of them if the topic list is null. A
@@ -105,9 +118,34 @@ def offset_fetch(exchange: Exchange) -> Message:
     """
     request = exchange.message
     exchange.cluster.ensure_offsets_topic()
+    groups = request["groups"] if exchange.version >= 8 else [request]
+    _answer_when_stable(exchange, [group["group_id"] for group in groups if request["require_stable"]], set())
+
+
+def _answer_when_stable(exchange: Exchange, waiting: list[str], timed_out: set[str]) -> None:
+    """Respond when the earlier commits of the `waiting` groups are replicated, since they replace the offsets."""
+
+    def resume(pending: Pending) -> None:
+        if pending.error is not None:
+            timed_out.add(group_id)
+        _answer_when_stable(exchange, waiting, timed_out)
+
+    while waiting:
+        group_id = waiting.pop()
+        try:
+            must_wait = exchange.broker.coordinators.groups.has_unreplicated_writes(group_id)
+        except StreamlogError:
+            continue  # `_group` reports it
+        if must_wait:
+            return exchange.put(GroupRequest(group_id, AwaitReplication()), resume)
+    return exchange.answer(_fetched(exchange, timed_out))
+
+
+def _fetched(exchange: Exchange, timed_out: set[str]) -> Message:
+    request = exchange.message
     if exchange.version >= 8:
-        return {"groups": [_group(exchange, group) for group in request["groups"]]}
-    found = _group(exchange, request)
+        return {"groups": [_group(exchange, group, timed_out) for group in request["groups"]]}
+    found = _group(exchange, request, timed_out)
     del found["group_id"]
     if found["error_code"] and exchange.version == 1:  # v1 only has per-partition error codes
         found["topics"] = [
@@ -128,8 +166,10 @@ def offset_fetch(exchange: Exchange) -> Message:
     return found
 
 
-def _group(exchange: Exchange, request: Message) -> Message:
+def _group(exchange: Exchange, request: Message, timed_out: set[str]) -> Message:
     group_id, topics = request["group_id"], request["topics"]
+    if group_id in timed_out:  # Kafka sends this code, because old clients do not retry the others
+        return {"group_id": group_id, "topics": [], "error_code": NotCoordinatorError.code}
     topic_ids = exchange.listener.topic_ids
     coordinator = exchange.broker.coordinators.groups
     unstable: set[TopicPartition] = set()

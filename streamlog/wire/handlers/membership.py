@@ -134,6 +134,7 @@ def heartbeat(exchange: Exchange) -> None:
         member_id=request["member_id"],
         generation=request["generation_id"],
         group_instance_id=request["group_instance_id"],
+        awaits_replication=True,
     )
     submit_group_event(
         exchange, request["group_id"], event, lambda _: {}, lambda error: {"error_code": error.code}

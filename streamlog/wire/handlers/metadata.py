@@ -17,7 +17,7 @@ from streamlog.errors import (
 )
 from streamlog.wire.handlers.authorized_operations import OPERATIONS_OMITTED, authorized_operations
 from streamlog.wire.handlers.exchange import Exchange
-from streamlog.wire.handlers.topic_ids import NO_ID
+from streamlog.wire.handlers.topic_ids import NO_ID, TopicIds
 from streamlog.wire.protocol.codec import Message
 
 if TYPE_CHECKING:
@@ -37,12 +37,12 @@ def metadata(exchange: Exchange) -> Message:
     is flexible, v10 returns topic IDs, v11 removes the cluster's authorized operations, v12 looks topics up
     by ID, and v13 adds a top-level error code.
     """
-    cluster, request = exchange.cluster, exchange.message
+    known, request = exchange.broker.image, exchange.message
     exchange.listener.open_missing_endpoints()
     requested = request["topics"]
     is_listing = requested is None or (not requested and exchange.version == 0)
     if is_listing:
-        topics = [_described(exchange, image) for _, image in sorted(cluster.topics.copy().items())]
+        topics = [_described(exchange, image) for _, image in sorted(known.topics.copy().items())]
     else:
         may_create = exchange.listener.options.auto_create_topics and (
             exchange.version < 4 or request["allow_auto_topic_creation"]
@@ -57,7 +57,7 @@ def metadata(exchange: Exchange) -> Message:
     return {
         "brokers": brokers_of(exchange),
         "cluster_id": exchange.listener.cluster_id,
-        "controller_id": cluster.metadata.image.controller_id,
+        "controller_id": known.controller_id,
         "topics": topics,
         "cluster_authorized_operations": cluster_operations(exchange),
     }
@@ -73,26 +73,27 @@ def brokers_of(exchange: Exchange, with_fenced: bool = False) -> list[Message]:
             "rack": exchange.cluster.config_of(endpoint.broker_id).broker_rack or None,
         }
         for endpoint in exchange.listener.endpoints.values()
-        if with_fenced or endpoint.is_listed()
+        if with_fenced or endpoint.is_listed(exchange.broker.image)
     ]
 
 
 def _requested_topic(exchange: Exchange, name: str | None, topic_id: bytes, may_create: bool) -> Message:
-    cluster = exchange.cluster
+    cluster, known = exchange.cluster, exchange.broker.image
     try:
         if name is None:
             if exchange.version < 12:
                 raise InvalidRequestError(f"Metadata version {exchange.version} requires topic names")
-            return _described(exchange, exchange.listener.topic_ids.find(topic_id))
-        image = cluster.topics.get(name)
+            topic_ids = TopicIds(known.topics) if exchange.broker.is_isolated else exchange.listener.topic_ids
+            return _described(exchange, topic_ids.find(topic_id))
+        image = known.topics.get(name)
         if image is None:
             check_name(name)
-        if image is None and may_create:
+        if image is None and may_create and not exchange.broker.is_isolated:
             try:
                 image = cluster.create_topic(name, -1, -1, {FROM_KAFKA_CLIENT: "true"})
             except TopicAlreadyExistsError:
                 pass  # another client created it first
-        return _described(exchange, image or cluster.topic(name))
+        return _described(exchange, image or known.topic(name))
     except StreamlogError as error:
         return {
             "error_code": error.code,
@@ -119,7 +120,7 @@ def leader_hint(exchange: Exchange, topic: str, index: int, error: StreamlogErro
     if not isinstance(error, (NotLeaderOrFollowerError, FencedLeaderEpochError)):
         return {}
     try:
-        image = exchange.cluster.metadata.image.partition(topic, index)
+        image = exchange.broker.image.partition(topic, index)
     except StreamlogError:
         return {}
     return {"current_leader": {"leader_id": image.leader, "leader_epoch": image.leader_epoch}}
@@ -140,7 +141,10 @@ def described(exchange: Exchange, image: TopicImage, with_operations: bool = Tru
         if with_operations
         else OPERATIONS_OMITTED
     )
-    online = {endpoint.broker_id for endpoint in exchange.listener.endpoints.values() if endpoint.is_online()}
+    known = exchange.broker.image
+    online = {
+        endpoint.broker_id for endpoint in exchange.listener.endpoints.values() if endpoint.is_online(known)
+    }
     return {
         "name": image.name,
         "topic_id": bytes.fromhex(image.topic_id),

@@ -12,12 +12,16 @@ from streamlog.broker.partitions.producer_states import known_to
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
 from streamlog.broker.turns.pending import Pending
 from streamlog.errors import (
+    CoordinatorLoadInProgressError,
+    CoordinatorNotAvailableError,
     CorruptRecordError,
     InvalidProducerEpochError,
     InvalidProducerIdMappingError,
     InvalidRecordError,
     InvalidRequiredAcksError,
     InvalidTimestampError,
+    NotCoordinatorError,
+    NotEnoughReplicasError,
     ProducerFencedError,
     StorageError,
     StreamlogError,
@@ -258,6 +262,8 @@ def _code(error: StreamlogError, version: int) -> int:
         return InvalidProducerEpochError.code
     if isinstance(error, StorageError):  # a full disk, for example, has no Kafka code; clients retry this one
         return KAFKA_STORAGE_ERROR
+    if isinstance(error, (CoordinatorLoadInProgressError, CoordinatorNotAvailableError, NotCoordinatorError)):
+        return NotEnoughReplicasError.code  # as in Kafka, because not every producer retries those errors
     return error.code
 
 

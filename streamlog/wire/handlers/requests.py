@@ -36,6 +36,10 @@ SMALL_BYTES_MAX: Final = 8 * 1024 * 1024
 INLINE_PARTITIONS_MAX: Final = 100
 """Metadata responses with this many partitions or more are built in a worker thread."""
 
+FORWARDED: Final = frozenset({19, 20, 30, 31, 33, 37, 43, 44, 45, 46, 49, 51, 55, 64})
+"""The APIs that a Kafka broker forwards to the controller (KIP-590). An isolated broker holds these requests."""
+ISOLATED_POLL_MS: Final = 50
+
 Handler = Callable[[Exchange], "Message | None"]
 """A handler returns the response, or None if it calls `exchange.answer` itself, possibly later."""
 
@@ -183,6 +187,8 @@ class Requests:
 
     def handle(self, exchange: Exchange) -> None:
         """Run the request's handler, in a worker thread if it can be slow."""
+        if exchange.api_key in FORWARDED and exchange.broker.is_isolated:
+            return exchange.listener.reactor.later(ISOLATED_POLL_MS, lambda: self._forward_again(exchange))
         is_slow = SERVED[exchange.api_key].is_slow
         if is_slow and (is_slow is True or is_slow(exchange)):
             try:
@@ -191,6 +197,10 @@ class Requests:
                 exchange.fail(error)
         else:
             self._run(exchange)
+
+    def _forward_again(self, exchange: Exchange) -> None:
+        if not (exchange.connection.closed or exchange.broker.closed):
+            self.handle(exchange)
 
     def _run(self, exchange: Exchange) -> None:
         listener = exchange.connection.listener

@@ -8,7 +8,6 @@ from streamlog.errors import UnknownTopicIdError
 
 if TYPE_CHECKING:
     from streamlog.broker.requests.coordinator_api import TopicImage
-    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.wire.protocol.codec import Message
 
 NO_ID: Final = bytes(16)
@@ -19,8 +18,8 @@ UNKNOWN: Final = "\0"
 class TopicIds:
     """A cache of topic names by ID. Each lookup is validated against the cluster's current topics."""
 
-    def __init__(self, cluster: BrokerCluster) -> None:
-        self._topics = cluster.topics
+    def __init__(self, topics: dict[str, TopicImage]) -> None:
+        self._topics = topics
         self._names: dict[bytes, str] = {}
 
     def __repr__(self) -> str:

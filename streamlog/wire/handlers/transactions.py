@@ -26,7 +26,7 @@ from streamlog.broker.requests.coordinator_api import (
     TxnOffsetCommit,
     coordinator_partition,
 )
-from streamlog.cluster.coordinator_client import ensure_topic
+from streamlog.cluster.coordinator_client import coordinator_for, ensure_topic
 from streamlog.errors import (
     InvalidProducerEpochError,
     InvalidRequestError,
@@ -212,7 +212,8 @@ def txn_offset_commit(exchange: Exchange) -> None:
 def end_txn(exchange: Exchange) -> None:
     """Handle EndTxn v0-5.
 
-    The response is sent once every partition has its marker, so that the client can read its own commit.
+    Kafka responds when the outcome is replicated. Here the response also waits for the markers, so that a test can
+    read its own commit, unless one of the partitions is unavailable.
 
     Versions: v2 adds PRODUCER_FENCED, and v3 is flexible. v5 returns a new epoch for the next transaction
     (KIP-890), and a new producer ID when the epochs are exhausted.
@@ -364,7 +365,6 @@ def join(
 
     On success, call `then`.
     """
-    from streamlog.cluster.coordinator_client import find_coordinator
 
     def answered(pending: Pending) -> None:
         error = pending.error
@@ -376,7 +376,7 @@ def join(
             exchange.drop(f"the broker failed to process a request: {error!r}")
 
     try:
-        coordinator = find_coordinator(exchange.cluster, TransactionRequest, transactional_id)
+        coordinator = coordinator_for(exchange.cluster, exchange.broker, transactional_id)
     except StreamlogError as error:
         return failed(error)
     exchange.put(TransactionRequest(transactional_id, event), answered, broker=coordinator)

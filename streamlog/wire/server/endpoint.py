@@ -20,6 +20,7 @@ from streamlog.wire.server.connection import MAPPED, Connection
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
+    from streamlog.broker.requests.coordinator_api import ClusterImage
     from streamlog.wire.handlers.share_sessions import ShareSession
     from streamlog.wire.server.listener import Listener
 
@@ -81,30 +82,33 @@ class Endpoint:
             return None if cluster.closed else cluster.broker
         return cluster.peers.running(self.broker_id)
 
-    def is_online(self) -> bool:
-        """Return whether the broker is running and has a valid session. Otherwise its replicas are offline."""
-        cluster = self.listener.cluster
-        return cluster.peers.is_online(self.broker_id) if self._has_peers() else not cluster.closed
+    def is_online(self, image: ClusterImage) -> bool:
+        """Return whether the broker has a valid session in `image`. Otherwise its replicas are offline."""
+        return not self._has_peers() or (
+            self.broker_id in image.brokers and not image.brokers[self.broker_id].fenced
+        )
 
-    def is_listed(self) -> bool:
-        """Return whether clients see the broker in the list of a Metadata response.
+    def is_listed(self, image: ClusterImage) -> bool:
+        """Return whether a Metadata response that is built from `image` lists the broker.
 
-        As in Kafka, a broker leaves the list when it has stopped, or when its session expires. That includes a
-        crashed broker, although the controller fences that one immediately.
+        As in Kafka, a broker leaves the list when it has stopped, or when its session expires.
 
         There is one exception. If a group's coordinator leaves the list, librdkafka can hang in
         `send_offsets_to_transaction`, whatever its timeout (librdkafka issues 5511 and 5456). Once a client has
         made that call, a broker is therefore listed while it runs, and for one session after it has stopped.
         """
-        if not self._has_peers() or self.is_online():
+        if self.is_online(image):
             return True
+        if not self.listener.requests.has_transactional_offsets:
+            return False
         cluster = self.listener.cluster
-        may_hang = self.listener.requests.has_transactional_offsets
         departure = cluster.peers.departures.get(self.broker_id)
         if departure is None:
-            return may_hang and self.broker() is not None
-        down_ms = cluster.runtime.clock.monotonic_ms() - departure.left_ms
-        return (departure.has_crashed or may_hang) and down_ms < cluster.config.broker_session_timeout_ms
+            return self.broker() is not None
+        return (
+            cluster.runtime.clock.monotonic_ms() - departure.left_ms
+            < cluster.config.broker_session_timeout_ms
+        )
 
     def _has_peers(self) -> bool:
         """Return False for a lone broker that has never had a fault, and therefore has no session."""

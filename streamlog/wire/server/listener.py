@@ -153,7 +153,7 @@ class Listener:
         self.requests = Requests(self._workers)
         self.readers = Readers()
         self.dead_letters = DeadLetters(cluster, self.reactor, self._workers)
-        self.topic_ids = TopicIds(cluster)
+        self.topic_ids = TopicIds(cluster.topics)
         self.endpoints: dict[int, Endpoint] = {}
         self._host, self._port = host, port
         self._pool: Executor | None = None

@@ -29,6 +29,8 @@ from tests.support.waiting import until
 
 BEGAN_MS = 1_700_000_000_000
 WAIT_S = 30
+SHORT_SESSIONS = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 200}
+"""The clients wait for a session after each crash."""
 UNKNOWN = -1
 INVALID_RECORD = 87
 PRODUCER_FENCED = 90

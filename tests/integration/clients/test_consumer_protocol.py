@@ -16,7 +16,7 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 from tests.integration.clients.features import SCENARIOS
 from tests.integration.clients.matrix import CLIENTS, FEATURES
-from tests.integration.clients.scenarios import WAIT_S, World, shared, values, values_of
+from tests.integration.clients.scenarios import SHORT_SESSIONS, WAIT_S, World, shared, values, values_of
 from tests.support.waiting import until
 
 pytestmark = [
@@ -34,7 +34,7 @@ def started(name: str, path: Path, brokers: int) -> Iterator[tuple[World, Any]]:
         pytest.skip("mvn is not installed")
     driver = import_module(f"tests.integration.clients.{CLIENTS[name].module}")
     with (
-        streamlog.open(path, sync="off", brokers=brokers) as cluster,
+        streamlog.open(path, sync="off", brokers=brokers, **SHORT_SESSIONS) as cluster,
         cluster.listen() as listener,
         closing(driver.client(listener.bootstrap_servers)) as client,
     ):

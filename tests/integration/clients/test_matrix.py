@@ -15,7 +15,7 @@ from streamlog.errors import InconsistentGroupProtocolError
 from tests.integration.clients.client import Client, NotInClientError
 from tests.integration.clients.features import SCENARIOS
 from tests.integration.clients.matrix import CANNOT, CLIENTS, FEATURES, NEEDS
-from tests.integration.clients.scenarios import World
+from tests.integration.clients.scenarios import SHORT_SESSIONS, World
 
 pytestmark = pytest.mark.integration
 
@@ -37,7 +37,7 @@ def world(feature: str, tmp_path: Path) -> Iterator[World]:
     row = FEATURES[feature]
     with (
         streamlog.open(
-            tmp_path if row.is_on_disk else ":memory:", sync="off", brokers=row.brokers
+            tmp_path if row.is_on_disk else ":memory:", sync="off", brokers=row.brokers, **SHORT_SESSIONS
         ) as cluster,
         cluster.listen() as listener,
     ):

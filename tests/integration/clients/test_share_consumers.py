@@ -14,6 +14,7 @@ import pytest
 import streamlog
 from streamlog.cluster.share_groups import state_partition
 from tests.integration.clients.jvm import class_path
+from tests.integration.clients.scenarios import SHORT_SESSIONS
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -21,7 +22,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[streamlog.Cluster]:
-    with streamlog.open(tmp_path, sync="off", brokers=3) as cluster:
+    with streamlog.open(tmp_path, sync="off", brokers=3, **SHORT_SESSIONS) as cluster:
         cluster.create_topic("orders", partitions=3, replication_factor=3)
         yield cluster
 

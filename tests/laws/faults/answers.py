@@ -21,9 +21,16 @@ class Difference(NamedTuple):
 
 # The keys are the subjects of the table "Under faults" in docs/differences-from-kafka.md, which gives the reasons.
 ACCEPTED = {
-    "Detecting a crash": Difference({"metadata_of_a_crashed_broker": {"leader during its session": "B"}}),
-    "`acks=0`": Difference(
-        {"acks_with_a_paused_leader": {"acks=0": "pending", "acks=0 later": "NOT_LEADER_FOR_PARTITION"}},
+    "Finding the next leader": Difference(
+        {"send_times_out_before_a_crash_is_noticed": {"send": "ok"}}, only_own_clients=True
+    ),
+    "When a producer's call returns": Difference(
+        {
+            "acks_with_a_paused_leader": {"acks=0": "pending", "acks=0 later": "NOT_LEADER_FOR_PARTITION"},
+            "commit_is_confirmed_without_the_marker_of_an_unavailable_partition": {
+                "commit": "REQUEST_TIMED_OUT"
+            },
+        },
         only_own_clients=True,
     ),
     "Brokers in a Metadata response": Difference(
@@ -50,9 +57,6 @@ ACCEPTED = {
         only_own_clients=True,
     ),
     "Lowering `min.insync.replicas`": Difference({"min_isr_is_lowered": {"records after the change": "ab"}}),
-    "A transaction with one broker left": Difference(
-        {"transaction_commits_with_one_broker_left": {"commit": "ok", "records meanwhile": "abc"}}
-    ),
 }
 
 

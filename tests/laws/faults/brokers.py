@@ -45,7 +45,7 @@ class Brokers:
         }
 
     def apply(self, operation: str, broker: int) -> None:
-        """Call `crash`, `stop`, `start`, `pause` or `resume` on a broker."""
+        """Call `crash`, `stop`, `start`, `pause` or `resume` on a broker, or `isolate` or `heal` it."""
         raise NotImplementedError
 
     def log_end_offset(self, topic: str, leader: int) -> int:
@@ -93,7 +93,12 @@ class EmbeddedBrokers(Brokers):
         return self.cluster
 
     def apply(self, operation, broker):
-        getattr(self.cluster.brokers[broker], operation)()
+        if operation == "isolate":
+            self.cluster.network.partition({broker}, set(BROKERS) - {broker})
+        elif operation == "heal":
+            self.cluster.network.heal()
+        else:
+            getattr(self.cluster.brokers[broker], operation)()
 
     def log_end_offset(self, topic, leader):
         return self.cluster.topic(topic)[0].replica_states()[leader].log_end_offset

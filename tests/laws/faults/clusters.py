@@ -18,6 +18,7 @@ PROBES = "probes"
 """A topic whose partition N has only broker N, and so has a leader exactly while the controller trusts that broker."""
 GROUPS = "__consumer_offsets"
 TRANSACTIONS = "__transaction_state"
+REPAIRS = {"crash": "start", "stop": "start", "pause": "resume", "isolate": "heal"}
 
 
 def names(brokers: Iterable[int]) -> str:
@@ -26,6 +27,10 @@ def names(brokers: Iterable[int]) -> str:
 
 def sorted_names(brokers: Iterable[int]) -> str:
     return "".join(sorted(names(brokers)))
+
+
+def others(broker: int) -> list[int]:
+    return [other for other in BROKERS if other != broker]
 
 
 class PartitionView(NamedTuple):
@@ -54,7 +59,21 @@ class Cluster(ABC):
         return [broker for broker in BROKERS if broker not in self._faults]
 
     def crash(self, *brokers: int, wait: bool = True) -> None:
+        """Crash brokers. Their sessions are skipped where that is possible, even without `wait`."""
         self._apply("crash", brokers, wait)
+        if not wait:
+            self.brokers.skip(self.brokers.session_seconds + 1)
+
+    def crash_unnoticed(self, broker: int) -> None:
+        """Crash a broker, and return while its session is still valid."""
+        self._apply("crash", [broker], wait=False)
+
+    def isolate(self, broker: int) -> None:
+        """Cut a broker off from the other brokers and the controller. It no longer counts as running."""
+        self._apply("isolate", [broker], wait=True)
+
+    def heal(self, broker: int, wait: bool = True) -> None:
+        self._apply("heal", [broker], wait)
 
     def stop(self, *brokers: int) -> None:
         for broker in brokers:
@@ -72,7 +91,7 @@ class Cluster(ABC):
     def _apply(self, operation: str, brokers: Iterable[int], wait: bool) -> None:
         for broker in brokers:
             self.brokers.apply(operation, broker)
-            if operation in ("start", "resume"):
+            if operation in REPAIRS.values():
                 del self._faults[broker]
             else:
                 self._faults[broker] = operation
@@ -81,7 +100,7 @@ class Cluster(ABC):
 
     def settle(self) -> None:
         """Wait until the controller has noticed every fault, and the running brokers have learned its decisions."""
-        if "pause" in self._faults.values():
+        if set(self._faults.values()) - {"stop"}:
             self.brokers.skip(self.brokers.session_seconds + 1)
 
         def is_known_to(broker):
@@ -97,7 +116,7 @@ class Cluster(ABC):
     def repair(self) -> None:
         """Undo all faults without waiting, so that clients can close."""
         for broker, fault in list(self._faults.items()):
-            self._apply("resume" if fault == "pause" else "start", [broker], wait=False)
+            self._apply(REPAIRS[fault], [broker], wait=False)
 
     def new_topic(self) -> Topic:
         """Return a topic that does not exist yet."""

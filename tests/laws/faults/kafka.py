@@ -15,6 +15,7 @@ from benchmarks.kafka_brokers import format_storage, kafka_libraries, new_cluste
 from tests.laws.faults.brokers import BROKERS, A, Brokers
 from tests.laws.faults.clusters import GROUPS, TRANSACTIONS
 from tests.laws.faults.network_clients import NetworkCluster
+from tests.laws.faults.proxies import Proxies
 from tests.laws.faults.scenarios import Answers, Scenario
 from tests.wire.wire_client import WireClient, fetch
 
@@ -25,6 +26,7 @@ DEBUGGING_REPLICA = -2
 LATEST = -1
 KAFKA_OPTIONS = {
     "controller.listener.names": "CONTROLLER",
+    "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,BROKERS:PLAINTEXT,PLAINTEXT:PLAINTEXT",
     "group.consumer.heartbeat.interval.ms": 500,
     "group.consumer.min.heartbeat.interval.ms": 500,
     "background.threads": 2,
@@ -42,8 +44,9 @@ class KafkaBrokers(Brokers):
     patience_seconds = 150
     poll_seconds = 0.2
 
-    def __init__(self, directory: Path, addresses: list[str]) -> None:
+    def __init__(self, directory: Path, addresses: list[str], proxies: Proxies) -> None:
         self.addresses = addresses
+        self._proxies = proxies
         self._directory = directory
         self._java = ["java", *JAVA_OPTIONS, "-cp", f"{kafka_libraries()}/*"]
         self._archive = jars.cache() / f"kafka-{jars.KAFKA_VERSION}-classes.jsa"
@@ -54,17 +57,24 @@ class KafkaBrokers(Brokers):
         """Format and start every node."""
         cluster_id = new_cluster_id()
         for node in (CONTROLLER, *BROKERS):
-            role, listener = ("controller", "CONTROLLER") if node == CONTROLLER else ("broker", "PLAINTEXT")
+            internal = self._proxies.address(node)
+            role = {"process.roles": "controller", "listeners": f"CONTROLLER://{internal}"}
+            if node != CONTROLLER:
+                role = {
+                    "process.roles": "broker",
+                    "listeners": f"PLAINTEXT://{self.addresses[node]},BROKERS://{internal}",
+                    "inter.broker.listener.name": "BROKERS",
+                }
             options = {
                 **self.options(),
                 **KAFKA_OPTIONS,
-                "process.roles": role,
+                **role,
                 "node.id": node,
-                "listeners": f"{listener}://{self.addresses[node]}",
-                "controller.quorum.voters": f"{CONTROLLER}@{self.addresses[CONTROLLER]}",
+                "controller.quorum.voters": f"{CONTROLLER}@{self._proxies.address(CONTROLLER)}",
                 "log.dirs": self._directory / f"data-{node}",
             }
             self._properties(node).write_text("".join(f"{name}={value}\n" for name, value in options.items()))
+            self._hosts(node).write_text(self._proxies.hosts_file(node))
             format_storage(self._command(node), self._properties(node), cluster_id)
             self._start(node)
 
@@ -93,6 +103,9 @@ class KafkaBrokers(Brokers):
     def apply(self, operation, broker):
         if operation == "start":
             self._start(broker)
+            return
+        if operation in ("isolate", "heal"):
+            self._proxies.isolate(broker if operation == "isolate" else None)
             return
         signals = {
             "crash": signal.SIGKILL,
@@ -126,10 +139,14 @@ class KafkaBrokers(Brokers):
     def _class_list(self, node: int) -> Path:
         return self._directory / f"{node}.classes"
 
+    def _hosts(self, node: int) -> Path:
+        return self._directory / f"{node}.hosts"
+
     def _command(self, node: int) -> list[str]:
+        java = [*self._java, f"-Djdk.net.hosts.file={self._hosts(node)}"]
         if self._archive.exists():
-            return [*self._java, f"-XX:SharedArchiveFile={self._archive}"]
-        return [*self._java, f"-XX:DumpLoadedClassList={self._class_list(node)}"]
+            return [*java, f"-XX:SharedArchiveFile={self._archive}"]
+        return [*java, f"-XX:DumpLoadedClassList={self._class_list(node)}"]
 
     def _start(self, node: int) -> None:
         with (self._directory / f"{node}.log").open("a") as log:
@@ -177,9 +194,12 @@ class KafkaRunner:
         return self._cluster
 
     def _start(self) -> NetworkCluster:
-        addresses = [self._stack.enter_context(reserved_address()) for _ in (*BROKERS, CONTROLLER)]
+        addresses = [self._stack.enter_context(reserved_address()) for _ in BROKERS]
+        internal = {node: self._stack.enter_context(reserved_address()) for node in (*BROKERS, CONTROLLER)}
+        proxies = Proxies({node: int(address.rpartition(":")[2]) for node, address in internal.items()})
+        self._stack.callback(proxies.close)
         directory = Path(tempfile.mkdtemp(dir=self._directory))
-        brokers = KafkaBrokers(directory, addresses)
+        brokers = KafkaBrokers(directory, addresses, proxies)
         self._stack.callback(brokers.close)
         brokers.create()
         cluster = NetworkCluster(brokers)

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from streamlog import TopicPartition
+from streamlog.backends.local.admin import brokers_of
+from streamlog.broker.requests.api import GroupRequest, TransactionRequest
+from streamlog.cluster.coordinator_client import ensure_topic
 from streamlog.errors import NetworkError, StreamlogError
 from tests.laws.faults.brokers import SimulatedBrokers
-from tests.laws.faults.clusters import Cluster, PartitionView, Reader, Writer
+from tests.laws.faults.clusters import TRANSACTIONS, Cluster, PartitionView, Reader, Writer
 
 # A scenario that meets another error reports the name of its class, and so differs from Kafka until it is added.
 ERROR_NAMES = {
@@ -47,7 +50,8 @@ class OwnCluster(Cluster):
         ]
 
     def find_coordinator(self, internal_topic):
-        """The scenario's own group or transaction has already created the topic."""
+        kind = TransactionRequest if internal_topic == TRANSACTIONS else GroupRequest
+        ensure_topic(brokers_of(self._cluster), kind)
 
     def create(self, topic, replication_factor, config):
         return outcome(lambda: self._cluster.create_topic(topic, 1, replication_factor, config))
@@ -122,6 +126,7 @@ class OwnWriter(Writer):
 
     def begin(self):
         self._transaction = self._producer.transaction().__enter__()
+        self._commit = None
         return self
 
     def send_offset(self, member, offset):
@@ -129,7 +134,13 @@ class OwnWriter(Writer):
         return outcome(lambda: self._transaction.commit_offsets(member.consumer, offsets))
 
     def commit(self, seconds=None):
-        return outcome(self._transaction.commit)
+        """Commit in another actor, so that a later call can continue to wait, as with confluent-kafka."""
+        if self._commit is None:
+            results = self._commit = []
+            self.brokers.simulation.spawn(lambda: results.append(outcome(self._transaction.commit)))
+        if not self.brokers.within(seconds or self.brokers.patience_seconds, lambda: self._commit):
+            return "REQUEST_TIMED_OUT"
+        return self._commit[0]
 
     def abort(self):
         return outcome(self._transaction.abort)

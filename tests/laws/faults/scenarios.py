@@ -11,7 +11,10 @@ from typing import NamedTuple
 
 from tests.laws.faults.clusters import Cluster
 
-SUBJECTS = ("producers", "elections", "consumers", "transactions", "administration", "metadata")
+SUBJECTS = (
+    *("producers", "elections", "consumers", "transactions", "administration", "metadata"),
+    *("crashes", "splits", "coordinators"),
+)
 Answers = dict[str, object]
 Steps = Callable[[Cluster], Iterator[tuple[str, object]]]
 

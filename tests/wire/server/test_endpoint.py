@@ -70,7 +70,7 @@ def test_broker_refuses_connections_while_it_is_down_and_keeps_its_port(cluster,
 
 @pytest.mark.parametrize(
     ("fault", "at_first"),
-    [("stop", (False, True)), ("crash", (True, True)), ("pause", (True, False)), ("isolate", (True, False))],
+    [("stop", (False, True)), ("crash", (True, False)), ("pause", (True, False)), ("isolate", (True, False))],
 )
 def test_broker_leaves_the_metadata_when_it_stops_or_its_session_expires(cluster, clock, fault, at_first):
     servers = cluster.listen().bootstrap_servers

@@ -43,10 +43,9 @@ def metadata_of_a_stopped_broker(cluster):
 @scenario(needs_protocol=True)
 def metadata_of_a_crashed_broker(cluster):
     topic = cluster.topic()
-    cluster.crash(A, wait=False)
+    cluster.crash_unnoticed(A)
     yield "listed during its session", sorted_names(cluster.listed_brokers())
     yield "leader during its session", NAMES[topic.view().leader]
-    cluster.brokers.skip(cluster.brokers.session_seconds + 1)
     cluster.settle()
     yield from describe_absence(cluster, topic)
 

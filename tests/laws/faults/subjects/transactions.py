@@ -28,9 +28,9 @@ def transaction_commits_with_one_broker_left(cluster):
     writer = open_transaction(topic, "bc")
     cluster.coordinator(TRANSACTIONS)
     cluster.stop(B, C)
-    result = writer.commit(cluster.brokers.blocked_seconds)
+    result = writer.commit(cluster.brokers.watch_seconds)
     yield "commit", result
-    yield "records meanwhile", topic.reader().up_to("c", cluster.brokers.blocked_seconds)
+    yield "records meanwhile", topic.read("a")
     cluster.start(B, C)
     yield "final commit", result if result == "ok" else writer.commit()
     yield "records", topic.read("c")
