@@ -65,6 +65,10 @@ class Formats(NamedTuple):
     """Raises if the topic must not be written through the handle yet."""
 
 
+declared_tables: Final[set[str]] = set()
+"""The names that this process has declared as tables, in any cluster. Other topics cannot have lookups."""
+
+
 class UnlessDeclared(str):
     """A default format. A declared topic's own format replaces it, but not the same name from the caller."""
 

@@ -29,6 +29,7 @@ from streamlog.backends.kafka.delivery import Delivery
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.options import KafkaProducerConfig, producer_options
 from streamlog.backends.kafka.own_commits import WrittenRow
+from streamlog.client.handles import declared_tables
 from streamlog.client.metrics import ProducerTraffic
 from streamlog.client.producing import write_hooks
 from streamlog.client.producing.callbacks import DeliveryCallbacks
@@ -42,7 +43,6 @@ from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Part
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
-from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (

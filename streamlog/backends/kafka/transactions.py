@@ -19,8 +19,8 @@ from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.own_commits import WrittenRow
 from streamlog.backends.kafka.producer import PURGED, KafkaProducer
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.handles import declared_tables
 from streamlog.client.transactions.backend import TransactionBackend
-from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.client.transactions.transaction import Ongoing
 from streamlog.errors import (
     CommitFailedError,

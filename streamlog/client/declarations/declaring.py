@@ -19,11 +19,10 @@ from streamlog.client.declarations.indexing import apply_index, check_indexable
 from streamlog.client.declarations.key_order import stored_key_order, with_key_order
 from streamlog.client.declarations.option_edits import OptionEdits
 from streamlog.client.declared_formats import declared_serde, encoding_of
-from streamlog.client.handles import Formats
+from streamlog.client.handles import Formats, declared_tables
 from streamlog.client.serde import SchemaSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_values import last_known_values
-from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
 from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError

@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster_core import is_remote
+from streamlog.client.handles import declared_tables
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
-from streamlog.client.transactions.sent_keys import declared_tables
 from streamlog.errors import IllegalStateError, StreamlogError
 
 if TYPE_CHECKING:

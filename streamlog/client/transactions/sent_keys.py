@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.handles import declared_tables
 from streamlog.errors import IllegalStateError, RowConflictError
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
 
 BATCHES_MAX: Final = 32
 """The number of a table's batches above which only the keys and offsets of the written ones are kept."""
-declared_tables: Final[set[str]] = set()
-"""The names that this process has declared as tables, in any cluster. Other topics cannot have lookups."""
 
 
 class _WrittenKeys(list[bytes | None]):
