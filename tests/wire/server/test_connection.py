@@ -102,6 +102,8 @@ def test_disconnected_client_leaves_no_partition_watches(cluster: streamlog.Clus
 def test_records_sent_before_a_client_disconnects_are_written(cluster: streamlog.Cluster) -> None:
     with cluster.listen() as listener:
         with WireClient(listener.bootstrap_servers) as client:
+            # As Kafka's clients do. The listener cannot name the user of a socket that was closed before `accept`.
+            client.call("ApiVersions", 0)
             # The Produce requests queue up after this fetch.
             client.send("Fetch", 12, **fetch_fields("orders", 0, max_wait_ms=600_000))
             for _ in range(3):
