@@ -284,6 +284,18 @@ def test_read_after_the_send_hides_no_conflict(cluster, table):
     assert table.get(KEY) == 20
 
 
+def test_read_of_a_namesake_in_another_cluster_is_no_conflict(cluster, table):
+    with streamlog.open(":memory:") as other, other.producer(transactional_id="copy") as producer:
+        copy = declare(other)
+        for value in range(3):
+            copy.write(value, key=KEY)
+        with producer.transaction():
+            value = table.get(KEY)
+            Context().run(table.write, 20, KEY)
+            producer.send(copy, value, key=KEY)
+        assert copy.get(KEY) == 10
+
+
 def test_last_plain_write_wins(cluster, table):
     table.write(interrupted_increment(cluster, table, update, [])(), key=KEY)
     assert table.get(KEY) == 11

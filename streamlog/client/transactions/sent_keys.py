@@ -165,6 +165,8 @@ class SentKeys:
                     is_mistake=True,
                 )
         for table, reads in list(self._reads.items()):
+            if not any(read.found.topic_id in self._batches for read in reads.values()):
+                continue  # a table of the same name may be in another cluster
             key = table.overwritten_key(table.changes(reads, written_rows(table.topic)))
             if key is not None:
                 raise RowConflictError(
