@@ -112,6 +112,7 @@ class BrokerCluster:
     is_owner = True
     always_numbers_batches = False
     timeout_hint = ""
+    _is_upgraded = False
     leaders_version = 0
     """Increases when leaders change, so that readers and group members know to look them up again."""
 
@@ -147,7 +148,6 @@ class BrokerCluster:
         self.journal: Journal | None = None
         try:
             directory.announce(incarnation=self.incarnation)
-            is_upgraded = directory.format.number < FORMAT_NUMBER
             self.journal = self._open_journal()
             self.metadata = MetadataLog(
                 self._open_metadata_store(),
@@ -183,8 +183,6 @@ class BrokerCluster:
             raise
         try:
             self._start(opener, is_new)
-            if is_upgraded:
-                self.housekeeping.exempt_stored_groups()
         except BaseException:  # the caller cannot close the cluster, and threads may be running
             with suppress(StreamlogError):  # most likely another error from the same store
                 self.close()
@@ -203,6 +201,8 @@ class BrokerCluster:
             resume_leading(self.broker)
         if opener != "vacuum":
             self.record_opening(self.unstored_options, cleans_on_close=is_new or opener == "program")
+        if self._is_upgraded:
+            self.housekeeping.exempt_stored_groups()
         self.housekeeping.start()  # last, because the partitions that it loads need roles
         self.metadata.on_config = partial(apply_stored_config, self)
         self.runtime.attach(self)
@@ -228,6 +228,7 @@ class BrokerCluster:
         # The pages that the journal keeps from being reused would count against a size limit.
         is_limited = (self.config.disk_bytes_max, self.config.map_bytes, address_space_limit()) != (None,) * 3
         mode = "off" if is_limited else self.sync
+        self._is_upgraded = directory.format.number < FORMAT_NUMBER
         directory.upgrade_format(VERSION)
         try:
             return open_journal(directory.location, mode, self.runtime) if exists or mode != "off" else None

@@ -42,7 +42,7 @@ def key_identities(encoding: Encoding | None) -> Identities | None:
     kind = encoding.shape.kind
     if encoding.format == "text" and kind in _TEXT_KEYS:
         parse, plain = _TEXT_KEYS[kind]
-        return partial(_of_texts, parse, re.compile(plain).fullmatch)
+        return partial(_of_text_keys, parse, re.compile(plain).fullmatch)
     if encoding.format != "json":
         return None
     if kind in _JSON_TYPES:
@@ -65,7 +65,7 @@ def _of_all(identify: Callable[[bytes], bytes], keys: Keys) -> Keys:
     return identities
 
 
-def _of_texts(parse: Callable[[str], object], is_plain: Callable[[bytes], object], keys: Keys) -> Keys:
+def _of_text_keys(parse: Callable[[str], object], is_plain: Callable[[bytes], object], keys: Keys) -> Keys:
     if parse is int and _are_plain_integers(keys):
         return keys
     return keys if all(map(is_plain, filter(None, keys))) else _of_all(partial(_of_text, parse), keys)

@@ -150,7 +150,6 @@ class TopicView:
         self._no_records = Columns(name, 0, [], [], [], [], [])
         self._schema = self._block(self._no_records).schema
         self._views = LogFollower(cluster, name).views()[1] if cluster is not None and end is None else None
-        """The partitions before the read, if it has no end of its own."""
         with make_consumer() as consumer:
             self._ranges = _ranges(
                 consumer, [TopicPartition(name, number) for number in range(count)], start, end
@@ -309,7 +308,7 @@ class TopicView:
                 yield part
 
     def _whole(self, parts: Generator[Columns, None, None]) -> Iterator[Columns]:
-        if self._cluster is None or self._views is None:
+        if self._cluster is None or self._views is None:  # an end that the caller has given stays
             yield from parts
             return
         spans = [(tp.partition, range(*bounds)) for tp, bounds in self._ranges.items()]
