@@ -150,10 +150,9 @@ class TopicView:
         self._no_records = Columns(name, 0, [], [], [], [], [])
         self._schema = self._block(self._no_records).schema
         self._views = LogFollower(cluster, name).views()[1] if cluster is not None and end is None else None
+        partitions = [TopicPartition(name, number) for number in range(count)]
         with make_consumer() as consumer:
-            self._ranges = _ranges(
-                consumer, [TopicPartition(name, number) for number in range(count)], start, end
-            )
+            self._ranges = _ranges(consumer, partitions, start, end)
         self._later: list[Span] = []
         """The committed offsets after an open transaction, which count only for the latest records."""
         self._expired = range(0)
