@@ -20,7 +20,7 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.backends.local.key_order import CHECK_MS, KeyOrder
 from streamlog.backends.local.leaders import Leaders
-from streamlog.broker.partitions.reading import LogReader
+from streamlog.broker.partitions.reading import LogReader, aborted_of
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import UNAVAILABLE_ERRORS, call_any_coordinator
@@ -82,6 +82,7 @@ class LocalBackend:
         if not (self.gate or self._leaders.rack):
             self._fast_fetch = _native_fetch(cluster, self.watcher, engine, "read_committed")
             self._unchecked_fetch = _native_fetch(cluster, self.watcher, engine, "read_uncommitted")
+        self._checked_views: dict[TopicPartition, object] = {}
         self._fast_fetch_bytes_max = config.fetch_max_bytes - config.max_partition_fetch_bytes
         is_plain = (
             engine.deserialize_key is None is engine.deserialize_value and not engine.offsets.may_find_none
@@ -212,22 +213,40 @@ class LocalBackend:
         return found
 
     def _fetch_unchecked(self, count_max: int) -> Any:
-        """Use the C extension also for the logs of idempotent producers, until the cluster has its first transaction."""
+        """Use the C extension also for the logs of idempotent producers, until there is a sign of a transaction.
+
+        The check follows the fetch, because a transaction can begin at any time before it.
+        """
         if self._unchecked_fetch is None or not self.watcher.ready:
             return None
-        found = None if TRANSACTION_STATE_TOPIC in self._cluster.topics else self._unchecked_fetch(count_max)
-        if TRANSACTION_STATE_TOPIC not in self._cluster.topics:
+        if TRANSACTION_STATE_TOPIC in self._cluster.topics:
+            self._unchecked_fetch = None
+            return None
+        if (found := self._unchecked_fetch(count_max)) is None:
+            return None
+        is_list = type(found) is list
+        assigned = (
+            self._engine.assigned[TopicPartition(found[0].topic, found[0].partition)] if is_list else found
+        )
+        if TRANSACTION_STATE_TOPIC not in self._cluster.topics and self._hides_nothing(assigned):
             return found
         self._unchecked_fetch = None
-        if found is not None:  # that transaction has begun during the fetch, so fetch those records again
-            engine = self._engine
-            if type(found) is list:
-                engine.rewind(
-                    engine.assigned[TopicPartition(found[0].topic, found[0].partition)], found[0].offset
-                )
-            else:
-                engine.rewind(found, found.position)
+        self._engine.rewind(assigned, found[0].offset if is_list else assigned.position)
         return None
+
+    def _hides_nothing(self, assigned: AssignedPartition) -> bool:
+        """Return whether a log has no open or aborted transaction. A client can write one without a coordinator."""
+        replica = assigned.replica
+        if replica.producers is None or replica.view is self._checked_views.get(assigned.tp, ()):
+            return True
+        try:
+            view, snapshot = assigned.open(self.reader_of(assigned))
+            with snapshot:
+                aborted = aborted_of(replica, snapshot, view.log_start_offset, view.high_watermark)
+        except StreamlogError:
+            return False
+        self._checked_views[assigned.tp] = view
+        return not aborted and view.last_stable_offset == view.high_watermark
 
     def fetch_again(self, assigned: AssignedPartition | None) -> None:
         """Mark a partition as having more to fetch.
