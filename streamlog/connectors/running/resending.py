@@ -668,8 +668,8 @@ class _Destination:
             if not others:
                 return
             effect = (
-                f"The resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
-                f"but a poll loop or a Kafka client must check the header {GROUP!r}, or it processes them twice"
+                f"The resent records are for group {group_id!r}. streamlog's consumers skip them in other groups, "
+                f"but a Kafka client must check the header {GROUP!r}, or it processes them twice"
             )
         subject = f"topic {self._topic!r} is also read by {', '.join(map(repr, others))}"
         pitfalls.warn("resend-reaches-others", subject, effect, count=0)
