@@ -38,7 +38,7 @@ from streamlog.backends.connecting import connect as blocking_connect
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.remote import KAFKA
 from streamlog.client import signatures
-from streamlog.client.cluster.brokers import BrokerHandle
+from streamlog.client.cluster.brokers import Brokers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
@@ -232,7 +232,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         return self._blocking.is_owner
 
     @property
-    def brokers(self) -> list[BrokerHandle]:
+    def brokers(self) -> Brokers:
         """The cluster's brokers, indexed by broker ID."""
         return self._blocking.brokers
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.broker.replication.network import Network
-    from streamlog.client.cluster.brokers import BrokerHandle
+    from streamlog.client.cluster.brokers import BrokerHandle, Brokers
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend
@@ -108,7 +108,10 @@ class Admin(Protocol):
 
     # -- brokers ---------------------------------------------------------------------------------------------
 
-    def brokers(self) -> list[BrokerHandle]: ...
+    def brokers(self) -> Brokers: ...
+
+    def ensure_coordinator_topic(self, topic: str) -> None:
+        """Create the internal topic of groups or transactions if it is missing, as far as this client can."""
 
     def derived_replicas_max(self) -> int | None:
         """Return the most replicas that a derived topic may get now, or None if the brokers decide that."""

@@ -14,10 +14,11 @@ from streamlog.backends.kafka.connection import SETTLE_MS_MAX, Connection, kafka
 from streamlog.backends.kafka.failures import translated
 from streamlog.backends.kafka.propagation import accepts_connections
 from streamlog.backends.kafka.topic import different_options, images_of
-from streamlog.client.cluster.brokers import BrokerHandle
+from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.config import ProducerConfig
 from streamlog.config.durations import in_unit_of
 from streamlog.config.options import kafka_text
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import (
     BrokerIdNotRegisteredError,
     BrokerNotAvailableError,
@@ -74,7 +75,7 @@ class KafkaBroker(BrokerHandle):
         )
 
 
-class KafkaBrokers(list[KafkaBroker]):
+class KafkaBrokers(Brokers):
     """A list of brokers that is indexed by broker ID, so that `brokers[partition.leader]` works."""
 
     def __getitem__(self, key: Any) -> Any:
@@ -136,7 +137,7 @@ class KafkaAdmin:
 
     # -- brokers ---------------------------------------------------------------------------------------------
 
-    def brokers(self) -> list[BrokerHandle]:
+    def brokers(self) -> Brokers:
         """Return the registered brokers, indexed by broker ID.
 
         For example, `cluster.brokers[partition.leader]` is the leader of a partition.
@@ -145,8 +146,13 @@ class KafkaAdmin:
         found = self._connection.describe_cluster()
         controller = None if found.controller is None else found.controller.id
         nodes = sorted(found.nodes, key=lambda node: int(node.id))
-        brokers: Any = KafkaBrokers(KafkaBroker(node, node.id == controller) for node in nodes)
-        return brokers  # type: ignore[no-any-return]
+        return KafkaBrokers(self, (KafkaBroker(node, node.id == controller) for node in nodes))
+
+    def ensure_coordinator_topic(self, topic: str) -> None:
+        # librdkafka looks a transaction's coordinator up only to start a producer, which would fence the user's.
+        if topic == CONSUMER_OFFSETS_TOPIC:
+            self._connection.coordinator.group("streamlog-coordinator-lookup")
+            self.wait_for_topic(topic)
 
     def cluster_id(self) -> str:
         """Return the cluster ID that the brokers report."""

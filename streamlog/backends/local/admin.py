@@ -15,6 +15,7 @@ from streamlog.client.services.internals import backend_of
 from streamlog.client.services.topic_options import checked_assignment, different_options
 from streamlog.cluster.dynamic_config import alter_config
 from streamlog.cluster.marked_directory import derived_replicas_max
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -138,10 +139,15 @@ class LocalAdmin(DirectoryAdmin):
 
         return LocalBrokerControl(self._backend)
 
-    def brokers(self) -> list[BrokerHandle]:
-        return Brokers(
-            BrokerHandle(id_, self._control) for id_ in sorted(self._backend.metadata.image.brokers)
-        )
+    def brokers(self) -> Brokers:
+        ids = sorted(self._backend.metadata.image.brokers)
+        return Brokers(self, (BrokerHandle(id_, self._control) for id_ in ids))
+
+    def ensure_coordinator_topic(self, topic: str) -> None:
+        from streamlog.broker.requests.api import GroupRequest, TransactionRequest
+        from streamlog.cluster.coordinator_client import ensure_topic
+
+        ensure_topic(self._backend, GroupRequest if topic == CONSUMER_OFFSETS_TOPIC else TransactionRequest)
 
     def derived_replicas_max(self) -> int | None:
         return derived_replicas_max(self._backend.directory.location, self._backend.metadata.image)

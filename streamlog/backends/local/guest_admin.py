@@ -70,8 +70,11 @@ class GuestAdmin(StoredAdmin):
     def _control(self) -> GuestBrokerControl:
         return GuestBrokerControl(self._backend, self)
 
-    def brokers(self) -> list[BrokerHandle]:
-        return Brokers(BrokerHandle(number, self._control) for number in self._backend.brokers)
+    def brokers(self) -> Brokers:
+        return Brokers(self, (BrokerHandle(number, self._control) for number in self._backend.brokers))
+
+    def ensure_coordinator_topic(self, topic: str) -> None:
+        self._backend.change("ensure_topic", topic)
 
     def add_broker(self) -> BrokerHandle:
         return BrokerHandle(self._backend.change("add_broker", len(self._backend.brokers)), self._control)

@@ -60,8 +60,11 @@ class ReaderAdmin(StoredAdmin):
         topics = sum(not topic.is_hidden for topic in list(self._backend.topics.values()))
         return f"topics={topics} owner={self._backend.owner()!r}"
 
-    def brokers(self) -> list[BrokerHandle]:
-        return Brokers(BrokerHandle(number) for number in self._backend.brokers)
+    def brokers(self) -> Brokers:
+        return Brokers(self, map(BrokerHandle, self._backend.brokers))
+
+    def ensure_coordinator_topic(self, topic: str) -> None:
+        """Do nothing, because a reader changes nothing."""
 
     def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
         from streamlog.cluster.holds.survey import StoredSurvey, load_stalls

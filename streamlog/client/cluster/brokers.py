@@ -7,28 +7,74 @@ The faults are implemented in `cluster.lifecycle`. Network faults are injected w
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.config.durations import Duration, in_unit_of
-from streamlog.errors import BrokerIdNotRegisteredError, UnsupportedOperationError
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
+from streamlog.core.coordinator_partition import coordinator_partition
+from streamlog.errors import (
+    BrokerIdNotRegisteredError,
+    ConfigError,
+    CoordinatorNotAvailableError,
+    UnsupportedOperationError,
+)
 from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
-    from streamlog.client.admin import BrokerControl
+    from streamlog.client.admin import Admin, BrokerControl
 
 
 class Brokers(list["BrokerHandle"]):
-    """A list of brokers, indexed by id, that reports the valid ids when an index is out of range."""
+    """The list that `Cluster.brokers` returns. It is indexed by broker id."""
 
-    def __getitem__(self, key: Any) -> Any:
-        try:
-            return super().__getitem__(key)
-        except IndexError:
-            raise BrokerIdNotRegisteredError(
-                f"broker {key} does not exist; valid ids are 0 to {len(self) - 1}, and "
-                "`cluster.add_broker()` adds a broker",
-                broker_id=key,
-            ) from None
+    def __init__(self, admin: Admin, brokers: Iterable[BrokerHandle]) -> None:
+        super().__init__(brokers)
+        self._admin = admin
+
+    if not TYPE_CHECKING:  # type checkers keep the overloads of `list`
+
+        def __getitem__(self, key: Any) -> Any:
+            try:
+                return super().__getitem__(key)
+            except IndexError:
+                raise BrokerIdNotRegisteredError(
+                    f"broker {key} does not exist; valid ids are 0 to {len(self) - 1}, and "
+                    "`cluster.add_broker()` adds a broker",
+                    broker_id=key,
+                ) from None
+
+    def coordinator(self, *, group: str | None = None, transactional_id: str | None = None) -> BrokerHandle:
+        """Return the broker that coordinates a consumer group or a transactional id, which need not exist yet.
+
+        A broker that has failed remains the coordinator until the controller notices the failure.
+
+        Args:
+            group: The id of a consumer group.
+            transactional_id: A producer's transactional id. Pass either this or `group`.
+
+        Returns:
+            The leader of the internal partition that stores the offsets or the transaction state.
+
+        Raises:
+            CoordinatorNotAvailableError: That partition has no leader. With `mode="r"`, and for a transactional
+                id on Apache Kafka, also raised until a client has caused the internal topic to be created.
+        """
+        name = transactional_id if group is None else group
+        if not isinstance(name, str) or not name or None not in (group, transactional_id):
+            raise ConfigError(
+                f"invalid group={group!r}, transactional_id={transactional_id!r}: expected a name for exactly one"
+            )
+        topic = TRANSACTION_STATE_TOPIC if group is None else CONSUMER_OFFSETS_TOPIC
+        self._admin.ensure_coordinator_topic(topic)
+        reason = f"{topic} does not exist yet"
+        if (image := self._admin.images([topic]).get(topic)) is not None:
+            number = coordinator_partition(name, len(image.partitions))
+            if (leader := image.partitions[number].leader) >= 0:
+                return self._admin.brokers()[leader]  # it may have been added since this list was created
+            reason = f"{topic}-{number} has no leader"
+        key = "transactional_id" if group is None else "group_id"
+        raise CoordinatorNotAvailableError(f"{key} {name!r} has no coordinator: {reason}", **{key: name})
 
 
 class BrokerHandle:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streamlog.client.active_runs import ActiveRuns
     from streamlog.client.admin import Admin, ClientFactory
     from streamlog.client.backend import Backend
-    from streamlog.client.cluster.brokers import BrokerHandle
+    from streamlog.client.cluster.brokers import Brokers
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.producer import Producer
@@ -82,7 +82,7 @@ class ClusterClients(ClusterCore):
         return self._admin.path()
 
     @property
-    def brokers(self) -> list[BrokerHandle]:
+    def brokers(self) -> Brokers:
         """The brokers, indexed by id. Indexing with an unknown id raises `BrokerIdNotRegisteredError`."""
         return self._admin.brokers()
 

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
 import streamlog
+import streamlog.aio
+from streamlog.backends.local.opening import open_for_command
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.errors import (
     BrokerIdNotRegisteredError,
     ConfigError,
+    CoordinatorNotAvailableError,
     IllegalStateError,
     LeaderNotAvailableError,
     UnsupportedOperationError,
 )
 from streamlog.testing import Simulation
+from tests.wire.wire_client import WireClient
 
 
 @pytest.mark.parametrize("fault", ["stop", "crash"])
@@ -205,3 +211,59 @@ def test_pending_stop_does_not_stop_the_restarted_broker() -> None:
         with pytest.raises(IllegalStateError, match="another thread"):
             stopping.result()
         assert cluster.brokers[0].state == "running" and cluster.topic("t")[0].leader == 0
+
+
+@pytest.mark.parametrize("route", ["owner", "shared", "guest", "reader", "kafka"])
+@pytest.mark.parametrize("kind", ["group", "transactional_id"])
+def test_coordinator_is_the_broker_that_kafka_clients_find(route: str, kind: str, tmp_path: Any) -> None:
+    with ExitStack() as stack:
+        owner = stack.enter_context(
+            streamlog.open(tmp_path, brokers=3, sync="off", shared=route in ("shared", "guest"))
+        )
+        address = owner.listen().bootstrap_servers
+        cluster: Any = owner
+        if route == "kafka":
+            pytest.importorskip("confluent_kafka")
+            cluster = stack.enter_context(streamlog.connect(f"kafka://{address}"))
+        elif route == "reader":
+            cluster = stack.enter_context(streamlog.open(tmp_path, mode="r"))
+        elif route == "guest":
+            cluster = stack.enter_context(open_for_command(tmp_path))
+            assert not cluster.is_owner
+        if route == "reader" or (route, kind) == ("kafka", "transactional_id"):
+            with pytest.raises(CoordinatorNotAvailableError, match="does not exist yet"):
+                cluster.brokers.coordinator(**{kind: "a"})
+            owner.brokers.coordinator(**{kind: "a"})
+        found = {name: cluster.brokers.coordinator(**{kind: name}).id for name in "abcdef"}
+        assert len(set(found.values())) == 3 and owner.groups == []
+        with WireClient(address.split(",")[0]) as client:
+            for name, number in found.items():
+                assert (
+                    client.call("FindCoordinator", 2, key=name, key_type=int(kind != "group"))["node_id"]
+                    == number
+                )
+
+
+def test_coordinator_follows_failovers() -> None:
+    with streamlog.open(":memory:", brokers=3) as cluster:
+        brokers, seen = cluster.brokers, []
+        for _ in range(3):
+            seen.append(brokers.coordinator(group="billing"))
+            assert seen[-1].state == "running"
+            seen[-1].crash()
+        with pytest.raises(
+            CoordinatorNotAvailableError, match=r"'billing'.*__consumer_offsets-\d+ has no leader"
+        ):
+            brokers.coordinator(group="billing")
+        for options in {}, {"group": ""}, {"group": 1}, {"group": "a", "transactional_id": "b"}:
+            with pytest.raises(ConfigError, match="exactly one"):
+                brokers.coordinator(**options)
+
+
+def test_coordinator_with_asyncio_and_one_broker() -> None:
+    async def main() -> None:
+        async with streamlog.aio.open(":memory:") as cluster:
+            brokers = cluster.brokers
+            assert brokers.coordinator(group="g") == brokers.coordinator(transactional_id="t") == brokers[0]
+
+    asyncio.run(main())
