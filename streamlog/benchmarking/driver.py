@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
@@ -12,6 +12,7 @@ from streamlog.benchmarking.settings import ACKS
 from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, explaining_sizes
+from streamlog.errors import DeliveryError
 from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
@@ -29,11 +30,13 @@ class Load:
 
     Attributes:
         numbers: For each partition, the indexes of its records. A position in such a list is an offset.
+        lost: The indexes of the records that a fault has lost.
     """
 
     def __init__(self, topic: str, records: Sequence[Record], partitions: int) -> None:
         self.topic = topic
         self.records = records
+        self.lost: set[int] = set()
         self.numbers: list[list[int]] = [[] for _ in range(partitions)]
         for number, record in enumerate(records):
             place = number if record.key is None else Crc32Partitioner.hash(record.key)
@@ -74,11 +77,19 @@ class Driver:
     """
 
     def __init__(
-        self, cluster: Cluster, load: Load, numbers: range, rate: float | None, is_atomic: bool, acks: str
+        self,
+        cluster: Cluster,
+        load: Load,
+        numbers: range,
+        rate: float | None,
+        is_atomic: bool,
+        acks: str,
+        timeout: float | None = None,
     ) -> None:
         """With `is_atomic`, one transaction releases all records together, so that writing them is not timed.
 
-        A transaction requires acks="all", so `acks` then has no effect.
+        A transaction requires acks="all", so `acks` then has no effect. A trial with a fault passes `timeout`,
+        which limits the retries of a send.
         """
         self._cluster = cluster
         self._load = load
@@ -86,6 +97,11 @@ class Driver:
         self._rate = rate
         self._is_atomic = is_atomic
         self._acks = ACKS if is_atomic else acks
+        self._accepts_losses = timeout is not None and self._acks == "0"
+        self._options = any_size(cluster)
+        if timeout is not None:
+            timeout_ms = ceil(timeout * 1_000)
+            self._options |= {"request_timeout_ms": timeout_ms, "delivery_timeout_ms": timeout_ms + LINGER_MS}
         self._waiter = runtime_of(cluster).waiter()
         self._is_stopping = False
         self.started = self.seconds = 0.0
@@ -101,7 +117,7 @@ class Driver:
                 acks=self._acks,
                 linger_ms=LINGER_MS,
                 transactional_id=name,
-                **any_size(self._cluster),
+                **self._options,
             ) as producer,
             producer.transaction() if self._is_atomic else nullcontext(),
         ):
@@ -123,7 +139,9 @@ class Driver:
         while (done := len(self.sent)) < count and not self._is_stopping:
             now = monotonic_seconds() - self.started
             due = min(count if rate is None else int(now * rate) + 1, count, done + CHUNK_RECORDS)
-            self._load.send(producer, first + done, first + due)
+            # With acks=0, a record that meets a crash is not retried. The trial counts it as lost.
+            with suppress(DeliveryError) if self._accepts_losses else nullcontext():
+                self._load.send(producer, first + done, first + due)
             self.sent += [now] * (due - done)
             if rate is not None and due < count and due - done < CHUNK_RECORDS:
                 # Always wait, because a busy loop would take the interpreter from the pipeline.

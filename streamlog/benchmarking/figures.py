@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from statistics import median
 from typing import Final
@@ -41,6 +41,11 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         overloaded: Whether the pipeline could not keep up. Latency then depends on the length of the trial.
         steps: The work of each step, including the warm-up. The steps of a command are unknown.
         notes: Anything that qualifies the figures.
+        longest_pause_ms: The longest time after the fault in which an input partition had records waiting and none
+            was finished. This and the next two are `None` without a fault.
+        lost: The number of inputs and outputs that were written successfully, but are missing at the end.
+        repeated: The number of extra copies in the input and `output`, and of records that a handler received
+            again outside a transaction.
     """
 
     records: int
@@ -52,6 +57,9 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     overloaded: bool = False
     steps: tuple[StepReport, ...] = ()
     notes: tuple[str, ...] = ()
+    longest_pause_ms: float | None = None
+    lost: int | None = None
+    repeated: int | None = None
 
 
 def backlog_figures(count: int, sent: float, finished: float) -> Trial:
@@ -114,6 +122,28 @@ def rate_figures(rate: float, sent: Sequence[float], finished: Sequence[float], 
         max_lag=max_lag,
         overloaded=overloaded,
         notes=tuple(notes),
+    )
+
+
+def rate_figures_with_fault(
+    rate: float, sent: Sequence[float], finished: Mapping[int, float], ended: float
+) -> Trial:
+    """Summarize a trial at a fixed rate that had a fault halfway through. `finished` omits the lost records.
+
+    An outage delays the driver and the pipeline alike, so only the records well before it show whether they keep up.
+    """
+    early = range(len(sent) * 2 // 5)
+    trial = rate_figures(rate, sent[: len(early)], [finished.get(n, n / rate) for n in early], ended)
+    ordered, waits = sorted(finished.values()), [time - number / rate for number, time in finished.items()]
+    last = max(len(sent) / rate, *ordered[-1:], 0)
+    return msgspec.structs.replace(
+        trial,
+        records=len(sent),
+        achieved_rate=bisect_right(ordered, ended) / (ended if last == inf else last),
+        latency=_latency(waits) if waits and last < inf else None,
+        max_lag=max((due - bisect_right(ordered, n / rate) for due, n in enumerate(finished, 1)), default=0),
+        overloaded=trial.overloaded or last == inf,
+        notes=(),
     )
 
 

@@ -61,6 +61,18 @@ class Handler(Pipeline):
         except ConfigError:
             self._is_async = True
 
+    def count_repeats(self) -> None:
+        if self.output is not None and self._options.get("exactly_once", True):
+            return  # only an aborted transaction is repeated, and it leaves no output
+        handler = self._handler
+
+        @wraps(handler, updated=())
+        def counted(given: Any) -> Any:
+            self.calls.append(len(given) if isinstance(self, BatchHandler) else 1)
+            return handler(given)
+
+        self._handler = counted
+
     def use_acks(self, acks: str) -> str:
         if self.output is None:
             return f"acks={acks} applies only to the input, and not to any records that the handler writes itself"
@@ -73,7 +85,7 @@ class Handler(Pipeline):
         return f"acks={acks} applies to the input and the output"
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        self._cluster, self._group = cluster, None
+        self._cluster, self._group, self.calls = cluster, None, []
         run: Callable[[], object] = partial(self._run, cluster, self._watched())
         if self._is_async:
             import asyncio

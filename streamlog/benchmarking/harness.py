@@ -7,10 +7,12 @@ import platform
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from streamlog.benchmarking.faults import crash_input_leader
 from streamlog.benchmarking.handlers import BatchHandler, Handler, JobHandler, NeedsEventLoop
 from streamlog.benchmarking.inputs import open_inputs
 from streamlog.benchmarking.outside_writes import OutsideWriteGuard
@@ -28,6 +30,7 @@ from streamlog.benchmarking.settings import (
 from streamlog.benchmarking.trial import Trials
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.errors import BenchmarkError, ConfigError, StreamlogError
+from streamlog.errors.wording import invalid_argument
 from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
 
@@ -56,6 +59,7 @@ def benchmark_pipeline(
     acks: str | int = "all",
     sync: str = "off",
     setup: Callable[[Cluster], object] | None = None,
+    fault: Callable[[Cluster], object] | None = None,
     timeout: float = 30.0,
     queue: bool = False,
     batches: bool = False,
@@ -96,6 +100,8 @@ def benchmark_pipeline(
             starts, so only `rate` and `p99_ms` show the effect on the input.
         sync: The durability of the cluster, as for `streamlog.open`. It is stored in the temporary directory.
         setup: A function that is called with each new cluster, for example to fill a table.
+        fault: A function that is called with the cluster halfway through each trial, in its own thread, for example
+            to crash a broker. The result then has the longest pause, and the numbers of lost and repeated records.
         timeout: How many seconds the pipeline may take to start, to make progress, and to catch up with a
             fixed rate after the last record.
         queue: Run the handler in a job queue, as `ShareGroup.run` does. A job counts as finished once the
@@ -123,7 +129,10 @@ def benchmark_pipeline(
         sync=sync,
         brokers=brokers,
         acks=acks_name(acks),
+        fault=fault is not None,
     )
+    if fault is not None and (not callable(fault) or iscoroutinefunction(fault)):
+        raise invalid_argument("fault", fault, "a blocking function that takes the cluster")
     check_number("repeats", repeats)
     check_number("timeout", timeout)
     subject = _pipeline_of(pipeline, name_of(topic), name_of(output), queue, batches, options)
@@ -132,13 +141,17 @@ def benchmark_pipeline(
             f"output={subject.output!r} is also the input topic; choose another", option="output"
         )
     subject.use_formats(formats_of(topic) or formats_of(records), formats_of(output))
+    if fault is crash_input_leader:
+        fault = partial(crash_input_leader, topic=subject.topic)
+    if fault is not None:
+        subject.count_repeats()
     if settings.acks != ACKS:
         subject.notes.append(subject.use_acks(settings.acks))
     with closing(subject), open_inputs(records, subject.formats) as inputs, OutsideWriteGuard():
         settings = replace(settings, warmup=inputs.fitting(0, warmup))
         if backlog is not None:
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
-        measure = partial(_measure, subject, inputs, setup, timeout, repeats)
+        measure = partial(_measure, subject, inputs, setup, fault, timeout, repeats)
         if partitions is PARTITIONS:
             result = _with_fitting_partitions(measure, settings, subject.required_partitions)
         else:
@@ -157,12 +170,13 @@ def _measure(
     subject: Pipeline,
     inputs: Inputs,
     setup: Callable[[Cluster], object] | None,
+    fault: Callable[[Cluster], object] | None,
     timeout: float,
     repeats: int,
     settings: Settings,
 ) -> BenchmarkResult:
     """Run all trials, and return their result without its notes."""
-    runner = Trials(subject, inputs, settings, setup, timeout)
+    runner = Trials(subject, inputs, settings, setup, fault, timeout)
     try:
         trials, capacities = _repeat(runner, settings, repeats)
     except BenchmarkError as error:

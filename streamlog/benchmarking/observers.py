@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
+from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +12,7 @@ from streamlog.benchmarking.completion import History
 from streamlog.benchmarking.settings import ACKS
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.listings import describe_listed
-from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
+from streamlog.errors import BenchmarkError, OffsetOutOfRangeError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
 
@@ -59,6 +60,7 @@ class CommitObserver:
         self._watermarks: dict[TopicPartition, int] = {}
         self._preloaded: dict[TopicPartition, int] = {}
         self._commit_counts: Counter[str] = Counter()
+        self._leaders_version = -1
         self.discover()
 
     def discover(self) -> bool:
@@ -66,10 +68,6 @@ class CommitObserver:
         stages, cluster = self._history.stages, self._cluster
         if (current := self._pipeline.stages()) <= stages:
             return False
-        if not stages:
-            offsets_topic = self._pipeline.offsets_topic
-            for number in range(len(self._brokers.topics[offsets_topic].partitions)):
-                self._watcher.watch(self._brokers.partition(offsets_topic, number), None)
         stages |= current
         names = sorted({stage.group for stage in stages})
         self._groups = [self._pipeline.group(cluster, name) for name in names]
@@ -77,12 +75,21 @@ class CommitObserver:
         self._between = [partition for topic in topics for partition in cluster.topic(topic)]
         return True
 
+    def _watch_coordinators(self) -> None:
+        self._leaders_version = self._brokers.leaders_version
+        offsets_topic = self._pipeline.offsets_topic
+        for number in range(len(self._brokers.topics[offsets_topic].partitions)):
+            with suppress(StreamlogError):  # it has no leader
+                self._watcher.watch(self._brokers.partition(offsets_topic, number), None)
+
     def exempt_existing_records(self) -> None:
         """Require no commit of the records that precede the load, because a lookup table is read without any."""
         self._preloaded = high_watermarks(self._cluster)
 
     def observe(self) -> None:
         """Wait briefly for a commit. Read the end offsets last, so that they cover all committed work."""
+        if self._groups and self._leaders_version != self._brokers.leaders_version:
+            self._watch_coordinators()
         self._watcher.wait(POLL_MS)
         self._watcher.ready.clear()
         if not self._has_reader():
@@ -103,14 +110,16 @@ class CommitObserver:
             if watermark == self._preloaded.get(tp) and not any(tp in offsets for _, offsets in committed):
                 continue
             if watermark > (known := self._watermarks.get(tp, 0)):
-                self._watermarks[tp] = watermark
-                self._wait_until_readable(partition, watermark)
+                watermark = self._readable_end(partition, watermark)
                 history.ends[tp].add(now, _records_end(partition, known, watermark))
+                self._watermarks[tp] = watermark
 
-    def _wait_until_readable(self, partition: Partition, end: int) -> None:
-        while partition.high_watermark < end:
+    def _readable_end(self, partition: Partition, end: int) -> int:
+        """Wait until the records below `end` are readable. Return `end`, or less if a failover has lost some."""
+        while partition.high_watermark < (end := min(end, partition.log_end_offset)):
             self._pipeline.check()
             self._brokers.runtime.waiter().wait(1)
+        return end
 
     def has_finished(self, count: int) -> bool:
         """Return whether the first `count` records are finished."""
@@ -137,7 +146,7 @@ class CommitObserver:
         times = [inf] * len(self._load.records)
         for partition, numbers in enumerate(self._load.numbers):
             for number, time in zip(numbers, self._history.times(partition, len(numbers)), strict=True):
-                times[number] = time
+                times[number] = min(time, times[number])
         return times
 
     def _has_reader(self) -> bool:
@@ -159,10 +168,15 @@ def _records_end(partition: Partition, start: int, end: int) -> int:
 
 
 class OutputObserver:
-    """Pairs the records of an output topic with the inputs that have the same key, in order."""
+    """Pairs the records of an output topic with the inputs that have the same key, in order.
+
+    Attributes:
+        repeated: The number of extra outputs for the keys of the inputs. While it is None, one is an error.
+    """
 
     def __init__(self, reader: Consumer, load: Load) -> None:
-        self._reader = reader
+        self._reader, self._load = reader, load
+        self.repeated: int | None = None
         self._times = [inf] * len(load.records)
         self._count = 0
         self._unpaired: dict[bytes | None, deque[int]] = defaultdict(deque)
@@ -176,23 +190,30 @@ class OutputObserver:
         records = self._reader.poll(POLL_MS / 1_000, POLL_RECORDS)
         now = monotonic_seconds()
         for record in records:
-            if not (numbers := self._unpaired.get(record.key)):
+            if numbers := self._unpaired.get(record.key):
+                self._times[numbers.popleft()] = now
+                self._count += 1
+            elif numbers is not None and self.repeated is not None:
+                self.repeated += 1
+            else:
                 raise BenchmarkError(
                     f"an output with the key {record.key!r:.80} matches no input; {_PAIRING}"
                 )
-            self._times[numbers.popleft()] = now
-        self._count += len(records)
 
     def has_finished(self, count: int) -> bool:
-        return self._count >= count
+        return self._count + len(self._load.lost) >= count
 
     def progress(self, count: int) -> object:
         return self._count
 
     def waiting(self, count: int) -> str | None:
-        if self._count >= count:
+        if self.has_finished(count):
             return None
         return f"it wrote {plural(self._count, 'output')} for {plural(count, 'input')}; {_PAIRING}"
 
     def times(self) -> list[float]:
         return self._times
+
+    def give_up(self) -> None:
+        """Count the inputs that have no output as lost."""
+        self._load.lost = {number for numbers in self._unpaired.values() for number in numbers}

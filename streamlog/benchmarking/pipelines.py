@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from streamlog.streams.running.runnable import RunnableProgram
 
 LOG_BYTES_SHOWN: Final = 400
+REPEATS_UNKNOWN: Final = "the number of repeated records omits any that the pipeline processed again"
 AT_LEAST_ONCE: Final = "set exactly_once=False to apply it to them too"
 
 
@@ -46,6 +47,7 @@ class Pipeline(ABC):
         handles: Those topics in the current trial.
         schema_clusters: The clusters whose schema registries it uses outside a benchmark.
         required_partitions: The number of partitions that its own definition gives the input, if any.
+        calls: The number of records in each call of a handler in the current trial, if they are counted.
     """
 
     offsets_topic = CONSUMER_OFFSETS_TOPIC
@@ -60,6 +62,7 @@ class Pipeline(ABC):
         self.handles: dict[str | None, handles.Handle] = {}
         self.schema_clusters: list[Cluster] = []
         self.required_partitions: int | None = None
+        self.calls: list[int] = []
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -78,6 +81,9 @@ class Pipeline(ABC):
     def use_acks(self, acks: str) -> str:
         """Write the outputs that are not transactional with `acks`, and return a note on what it applies to."""
 
+    def count_repeats(self) -> None:  # noqa: B027
+        """Prepare to count the records that it processes twice, or add a note if it can repeat them unnoticed."""
+
     @abstractmethod
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         """Start the pipeline until `stack` is closed. It may keep files in `directory`."""
@@ -91,8 +97,8 @@ class Pipeline(ABC):
         """Return the stages that are known so far."""
 
     def group(self, cluster: Cluster, name: str) -> ConsumerGroup | ShareGroup:
-        """Return the group of a stage."""
-        return cluster.consumer_group(name)
+        """Return the group of a stage. Its calls fail quickly during an outage, and the trial repeats them."""
+        return cluster.consumer_group(name, default_api_timeout_ms=10)
 
     def close(self) -> None:
         """Release what it keeps between trials."""
@@ -140,6 +146,10 @@ class Applications(Pipeline):
                 if topic in formats:
                     self.formats[part] = formats[topic]
             self.notes += holding_notes(program)
+
+    def count_repeats(self) -> None:
+        if not all(program.options.exactly_once for program in self._originals):
+            self.notes.append(REPEATS_UNKNOWN)
 
     def use_acks(self, acks: str) -> str:
         self._acks = acks
@@ -220,6 +230,10 @@ class Command(Pipeline):
         named = [os.path.basename(word) for word in words[:2] if "=" not in word and ":" not in word]
         super().__init__(" ".join(named), topic, output)
         self._words = words
+
+    def count_repeats(self) -> None:
+        if self.output is None:
+            self.notes.append(f"{REPEATS_UNKNOWN}, and lost outputs are unknown; set output to count both")
 
     def use_acks(self, acks: str) -> str:
         return f"acks={acks} applies only to the input, because the command configures its own producers"

@@ -191,6 +191,11 @@ def _summary(result: BenchmarkResult) -> Summary:
         f"records/s), {plural(settings.partitions, 'partition')}, sync={settings.sync}, "
         f"{plural(settings.brokers, 'broker')}, {plural(result.replicas, 'replica')}, acks={result.acks}"
     )
+    if settings.fault:
+        pause_ms = max(trial.longest_pause_ms or 0 for trial in result.trials)
+        lost, repeated = (sum(getattr(t, name) for t in result.trials) for name in ("lost", "repeated"))
+        headline += f"; longest pause {pause_ms:,.0f} ms, {lost:,} lost, {repeated:,} repeated"
+        headline += f" in {plural(len(result.trials), 'trial')} with a fault"
     header = ("rate", "offered/s", "achieved/s", "p50 ms", "p99 ms", "max ms", "max lag", "outcome")
     rows = [
         _row(trial, settings.p99_ms) for trial in sorted(result.trials, key=lambda trial: trial.rate or 0)

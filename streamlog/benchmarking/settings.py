@@ -53,6 +53,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     sync: str
     brokers: int = 1
     acks: str = ACKS
+    fault: bool = False
 
     def __post_init__(self) -> None:
         loads = [name for name in ("rate", "backlog", "p99_ms") if getattr(self, name) is not None]

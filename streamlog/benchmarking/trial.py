@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -11,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
+from streamlog.benchmarking import faults
 from streamlog.benchmarking.driver import Driver, Load
-from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
+from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures, rate_figures_with_fault
 from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver, high_watermarks
 from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.outside_writes import TRIAL_PREFIX
@@ -23,7 +25,7 @@ from streamlog.benchmarking.threads import Background
 from streamlog.client.producing.write_hooks import unobserved
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
-from streamlog.errors import BenchmarkError, InvalidReplicationFactorError
+from streamlog.errors import BenchmarkError, InvalidReplicationFactorError, StreamlogError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
@@ -48,12 +50,16 @@ class Trials:
         inputs: Inputs,
         settings: Settings,
         setup: Callable[[Cluster], object] | None,
+        fault: Callable[[Cluster], object] | None,
         timeout: float,
     ) -> None:
         self._pipeline = pipeline
         self._inputs = inputs
         self._settings = settings
         self._setup = setup
+        self._fault = fault
+        self._fault_time = inf
+        """The monotonic time at which the current trial's fault began."""
         self._timeout = timeout
         self.replicas = 1
         """The replication factor of the input topic."""
@@ -66,7 +72,8 @@ class Trials:
         warmup = self._settings.warmup
         count = self._inputs.fitting(warmup, count)
         with unobserved(), ExitStack() as stack:
-            self._start(warmup + count, stack)
+            self._fault_time = inf
+            self._start(warmup + count, stack, is_numbered=self._fault is not None and rate is not None)
             setup_counts = self._pipeline.setup_counts()
             if self._pipeline.needs_samples:
                 self._drain(warmup, inf)
@@ -75,15 +82,32 @@ class Trials:
             self._wait_until(self._pipeline.awaited)
             self._observer.discover()
             is_atomic = rate is None and not self._is_command  # a command may read uncommitted records
-            driver = self._feed(range(warmup, warmup + count), rate, is_atomic)
+            feed = self._feed if self._fault is None else partial(self._feed_with, self._fault)
+            driver = feed(range(warmup, warmup + count), rate, is_atomic)
             ended = monotonic_seconds() - driver.started
-            finished = [time - driver.started for time in self._observer.times()[warmup:]]
+            finished = {
+                number: time - driver.started
+                for number, time in enumerate(self._observer.times()[warmup:])
+                if number + warmup not in self._load.lost
+            }
+            last = max(finished.values(), default=ended)
             self._check_topics(markers=int(is_atomic))
-            notes = list(self._later_work()) if max(finished) < inf else []
-        if rate is None:
-            trial = backlog_figures(count, driver.seconds, max(finished))
-        else:
-            trial = rate_figures(rate, driver.sent, finished, ended)
+            notes = list(self._later_work()) if last < inf else []
+            if rate is None:
+                trial = backlog_figures(count, driver.seconds, last)
+            elif self._fault is None:
+                trial = rate_figures(rate, driver.sent, list(finished.values()), ended)
+            else:
+                trial = rate_figures_with_fault(rate, driver.sent, finished, ended)
+            if self._fault is not None:
+                since = self._fault_time - driver.started
+                trial = self._with_effects(
+                    trial, {n: min(time, ended) for n, time in finished.items()}, since
+                )
+                if last <= since:
+                    notes.append(
+                        "in some trials, all records were finished before the fault; use a fixed rate"
+                    )
         if is_atomic and self._settings.backlog and self._settings.acks != ACKS:
             notes.append(
                 "a backlog is released by a transaction with acks=all, and writing it is not timed; use rate or "
@@ -97,7 +121,27 @@ class Trials:
         steps = tuple(step for report in reports for step in report.steps)
         return replace(trial, steps=steps, notes=(*trial.notes, *notes))
 
-    def _start(self, count: int, stack: ExitStack) -> None:
+    def _with_effects(self, trial: Trial, finished: dict[int, float], since: float) -> Trial:
+        """Add the pause and the numbers of lost and repeated records to the figures of a trial with a fault."""
+        cluster, pipeline, load = self._cluster, self._pipeline, self._load
+        partitions = [[number - self._settings.warmup for number in numbers] for numbers in load.numbers]
+        pause_ms = 1_000 * faults.longest_pause(partitions, finished, trial.rate, since)
+        distinct = len(load.records) - len(load.lost)
+        lost, repeated = len(load.lost), max(sum(pipeline.calls), sum(map(len, load.numbers))) - distinct
+        if isinstance(self._observer, OutputObserver):
+            repeated = self._observer.repeated or 0
+        elif not self._is_command:
+            faults.end_faults(cluster)
+            outputs = [name for name in cluster.topics if name != load.topic]
+            written = faults.written_counts(cluster)  # first, because the pipeline may still be writing
+            self._wait_until(partial(faults.unsettled, cluster, outputs))
+            for name, stored in faults.stored_counts(cluster, outputs).items():
+                lost += max(0, written[name] - stored)
+                if name == pipeline.output and pipeline.calls and not trial.overloaded:
+                    repeated += max(0, stored - written[name])  # retries of a producer that is not idempotent
+        return replace(trial, longest_pause_ms=pause_ms, lost=lost, repeated=repeated)
+
+    def _start(self, count: int, stack: ExitStack, is_numbered: bool) -> None:
         from tempfile import TemporaryDirectory
 
         pipeline = self._pipeline
@@ -113,6 +157,7 @@ class Trials:
                 num_partitions=settings.partitions,
                 auto_create_topics=True,
                 log_retention_ms=-1,
+                log_cleaner_enable=self._fault is None,  # compacted records would count as lost
                 message_max_bytes=RECORD_BYTES_MAX,
             )
         )
@@ -124,10 +169,14 @@ class Trials:
                 record if record.key is not None else replace(record, key=b"%d" % n)
                 for n, record in enumerate(records)
             ]
-        self._load = Load(pipeline.topic, records, settings.partitions)
+        self._load = Load(
+            pipeline.topic, faults.numbered(records) if is_numbered else records, settings.partitions
+        )
         if pipeline.needs_samples:  # They must be readable when the pipeline starts, whatever `acks` is.
             Driver(cluster, self._load, range(settings.warmup), None, is_atomic=False, acks=ACKS).run()
         pipeline.start(cluster, directory, stack, self._timeout)
+        if self._fault is not None:
+            stack.callback(faults.end_faults, cluster)
         self._wait_until(pipeline.awaited)
         if paired:
             reader = stack.enter_context(cluster.consumer(isolation_level="read_committed"))
@@ -191,10 +240,47 @@ class Trials:
         self._drain(numbers.stop, inf if rate is None else monotonic_seconds() + self._timeout)
         return driver
 
+    def _feed_with(
+        self, fault: Callable[[Cluster], object], numbers: range, rate: float | None, is_atomic: bool
+    ) -> Driver:
+        """Feed records, and inject a fault when half of them have been sent or, of a backlog, finished."""
+        cluster, load, observer, timeout = self._cluster, self._load, self._observer, self._timeout
+        driver = Driver(cluster, load, numbers, rate, is_atomic, self._settings.acks, timeout)
+        half = len(numbers) // 2
+        with Background("the driver", driver.run, driver.stop, timeout) as sending:
+            self._observe_until(lambda: sending.has_ended or (rate is not None and len(driver.sent) >= half))
+            sending.check()
+            if rate is None:
+                self._drain(numbers[half], inf)
+            if isinstance(observer, OutputObserver):
+                observer.repeated = 0
+            self._fault_time = monotonic_seconds()
+            with Background("the fault", partial(fault, cluster), lambda: None, timeout) as injecting:
+                self._observe_until(lambda: sending.has_ended)
+                deadline = monotonic_seconds() + timeout
+                self._observe_until(lambda: injecting.has_ended or monotonic_seconds() > deadline)
+        self._wait_until(self._unsettled_input)
+        faults.follow_input(cluster, load, markers=int(is_atomic))
+        self._drain(numbers.stop, inf if rate is None else monotonic_seconds() + timeout)
+        if isinstance(observer, OutputObserver) and observer.has_finished(numbers.stop):
+            observer.give_up()
+        return driver
+
+    def _unsettled_input(self) -> str | None:
+        self._observe()
+        return faults.unsettled(self._cluster, [self._load.topic])
+
+    def _observe(self) -> None:
+        self._pipeline.check()
+        try:
+            self._observer.observe()
+        except StreamlogError as error:
+            if not error.retriable:  # otherwise a leader or a coordinator is moving
+                raise
+
     def _observe_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
-            self._pipeline.check()
-            self._observer.observe()
+            self._observe()
 
     def _drain(self, count: int, deadline: float) -> None:
         """Wait until the records are finished, or until the pipeline is still working after the deadline."""
@@ -202,12 +288,13 @@ class Trials:
         progress = observer.progress(count)
         changed = monotonic_seconds()
         while not observer.has_finished(count) and changed < deadline:
-            self._pipeline.check()
-            observer.observe()
+            self._observe()
             if (current := observer.progress(count)) != progress:
                 progress = current
                 changed = monotonic_seconds()
             elif monotonic_seconds() > changed + self._timeout:
+                if isinstance(observer, OutputObserver) and self._fault_time < inf:
+                    return observer.give_up()
                 raise BenchmarkError(
                     f"the pipeline stalled for timeout={self._timeout:g} s: {observer.waiting(count)}"
                 )
@@ -230,7 +317,7 @@ class Trials:
         written = self._written()
         deadline = monotonic_seconds() + QUIET_SECONDS
         self._observe_until(lambda: monotonic_seconds() > deadline)
-        self._observer.observe()
+        self._observe()
         if self._pipeline.output is None:
             groups = ", ".join(sorted({repr(stage.group) for stage in self._pipeline.stages()}))
             yield (

@@ -85,6 +85,11 @@ def add_parsers(perf: Commands) -> None:
     )
     add("--sync", choices=SYNC_MODES, help="durability of the temporary cluster (default off)")
     add("--setup", metavar="FILE.py:NAME", help="call this function with each new cluster")
+    add(
+        "--crash-leader",
+        action="store_true",
+        help="crash the leader of the input's first partition halfway through each trial (implies --brokers 3)",
+    )
     add("--timeout", type=seconds, metavar="S", help="time allowed without progress (default 30)")
     add(
         "--option",
@@ -110,6 +115,7 @@ def add_parsers(perf: Commands) -> None:
 
 
 def run_pipeline(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.benchmarking.faults import crash_input_leader
     from streamlog.benchmarking.harness import benchmark_pipeline
     from streamlog.benchmarking.page import templates
 
@@ -120,6 +126,10 @@ def run_pipeline(arguments: argparse.Namespace, terminal: Terminal) -> int:
         templates()  # report a missing extra before the trials
     options = {name: _option_value(text) for name, text in arguments.option}
     options |= {name: value for name in _SETTINGS if (value := getattr(arguments, name)) is not None}
+    if arguments.crash_leader:
+        if options.setdefault("brokers", 3) == 1:
+            raise UsageError("--crash-leader needs another broker to take over; use --brokers 3")
+        options["fault"] = crash_input_leader
     with ExitStack() as stack:
         load = cache(lambda path: _imported(path, stack))
         pipeline = _pipeline(arguments, load)
