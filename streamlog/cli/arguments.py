@@ -54,6 +54,7 @@ TIERS: Final = {
         "vacuum": "commands.maintenance",
         "dump": "commands.dump",
         "mirror": "commands.mirror",
+        "brokers": "commands.brokers",
         "transactions": "commands.transactions",
         "quotas": "commands.quotas",
     },
@@ -310,6 +311,7 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
         "--dir",
         "-d",
         metavar="DIR",
+        action=StoreGiven,
         default=default(DIRECTORY_DEFAULT),
         help=f"the data directory (default {DIRECTORY_DEFAULT}), or kafka://HOST:PORT for commands that have "
         "--kafka-config",

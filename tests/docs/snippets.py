@@ -27,7 +27,7 @@ NOT_RUN = re.compile(r"^<!-- not run:(.*)-->$")
 CTRL_C = re.compile(r"^<!-- Ctrl-C: (.+) -->$")
 WARNS = re.compile(r"^<!-- warns: ([a-z0-9-]+) -->$")
 MODE = re.compile(r"^<!-- (background|eventually) -->$")
-FILE = re.compile(r"# (\w+\.py)(, continued)?\n")
+FILE = re.compile(r"# (\w+\.(?:py|sh))(, continued)?\n")
 
 
 class Block(NamedTuple):
@@ -93,7 +93,7 @@ def sections(page: str, text: str) -> list[Section]:
             skip = False
         elif block.language == "text" and python_end >= 0:
             blocks[-1] = blocks[-1]._replace(shown=block.text)
-        elif block.language in ("python", "console"):
+        elif block.language in ("python", "console") or FILE.match(block.text):
             blocks.append(block)
         python_end = end if block.language == "python" and blocks and blocks[-1] is block else -1
         at = end + 1

@@ -12,6 +12,7 @@
 
 A python block that starts with `# NAME.py` is saved as that file instead of being run, and one that starts
 with `# NAME.py, continued` is appended to it. Any other that defines `test_` functions is also run with pytest.
+A bash block that starts with `# NAME.sh` is saved too.
 """
 
 from __future__ import annotations

@@ -45,18 +45,18 @@ class NoListenerError(Exception):
     """No process is listening on the directory's socket."""
 
 
-def answering(cluster: Cluster, handler: Handler) -> Callable[[], None]:
+def answering(cluster: Cluster, handler: Handler, *, in_memory: bool = False) -> Callable[[], None]:
     """Register a handler for requests to the cluster's directory, and return a function that unregisters it.
 
     The handler runs in a separate thread. It returns None for requests that are not addressed to it. Nothing
-    is registered for a cluster that is in memory, read-only or remote.
+    is registered for a cluster that is read-only or remote, nor without `in_memory` for one that is in memory.
     """
     if (shared := shared_directory_of(cluster)) is not None:
         return shared.add_handler(handler)
     backend = backend_of(cluster)
     if not is_broker_cluster(backend):
         return _nothing
-    if backend.directory.in_memory or not isinstance(backend.runtime, ThreadedRuntime):
+    if (backend.directory.in_memory and not in_memory) or not isinstance(backend.runtime, ThreadedRuntime):
         return _nothing
     with _lock:
         try:

@@ -13,6 +13,7 @@ from typing import Final
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, whole
+from streamlog.cli.commands.brokers import DIRECTORY_VARIABLE, accepting_faults
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS
 from streamlog.cli.terminal import Terminal
@@ -21,6 +22,7 @@ from streamlog.client.cluster.addresses import Addresses, variables_for
 DESCRIPTION: Final = """\
 The cluster is empty, listens on free ports of 127.0.0.1, and is deleted when the command ends.
 Signals are passed on. The exit code is the command's, or 128 + N if signal N killed it.
+Inside the command, `streamlog brokers` can crash, stop and pause the brokers.
 
 Examples:
   streamlog exec --env KAFKA_BROKERS -- npm test
@@ -58,7 +60,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     config = dict(arguments.cluster_config)
     with open_cluster(":memory:", brokers=arguments.brokers, sync="off", config=config) as cluster:
         variables = variables_for(Addresses(cluster), arguments.env or [VARIABLE_DEFAULT], "--env")
-        return _exit_code(words, {**os.environ, **variables})
+        with accepting_faults(cluster):
+            return _exit_code(words, {**os.environ, DIRECTORY_VARIABLE: str(cluster.path), **variables})
 
 
 def _exit_code(words: list[str], environment: dict[str, str]) -> int:

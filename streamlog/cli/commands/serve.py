@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from streamlog.backends.local.kinds import shared_directory_of
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, add_sync, whole
+from streamlog.cli.commands.brokers import accepting_faults
 from streamlog.cli.commands.ui import add_permissions
 from streamlog.cli.failures import Terminated, UsageError
 from streamlog.cli.interrupts import wait_for_signal
@@ -188,6 +189,7 @@ def _serve(
         cluster.listen(arguments.host, arguments.port, **options) as listener,
         _registry(cluster, arguments, options["users"] if arguments.users else None) as registry,
         _console(cluster, arguments) as console,
+        accepting_faults(cluster),
     ):
         if terminal.json:
             document = {"directory": arguments.dir, "bootstrap_servers": listener.bootstrap_servers}
