@@ -182,7 +182,7 @@ class Coordinator:
     def load_all(self) -> None:
         """Load all partitions that this broker leads. Raise the first error only after trying them all."""
         errors: list[StreamlogError] = []
-        image = self._broker.metadata.image.topics.get(self.topic)
+        image = self._broker.image.topics.get(self.topic)
         for number, partition in enumerate(() if image is None else image.partitions):
             if partition.leader == self._broker.id:
                 try:

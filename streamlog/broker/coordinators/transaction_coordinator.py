@@ -105,7 +105,7 @@ class TransactionCoordinator(Coordinator):
     def check_coordinates(self, transactional_id: str) -> None:
         """Raise NotCoordinatorError unless this broker coordinates the transactional id."""
         broker = self._broker
-        image = broker.metadata.image.topics.get(self.topic)
+        image = broker.image.topics.get(self.topic)
         if image is not None:
             number = coordinator_partition(transactional_id, len(image.partitions))
             if image.partitions[number].leader == broker.id and broker.partition(self.topic, number).serves:

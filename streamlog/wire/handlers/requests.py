@@ -188,7 +188,8 @@ class Requests:
     def handle(self, exchange: Exchange) -> None:
         """Run the request's handler, in a worker thread if it can be slow."""
         if exchange.api_key in FORWARDED and exchange.broker.is_isolated:
-            return exchange.listener.reactor.later(ISOLATED_POLL_MS, lambda: self._forward_again(exchange))
+            exchange.listener.reactor.later(ISOLATED_POLL_MS, lambda: self._forward_again(exchange))
+            return
         is_slow = SERVED[exchange.api_key].is_slow
         if is_slow and (is_slow is True or is_slow(exchange)):
             try:
