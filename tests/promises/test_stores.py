@@ -30,7 +30,7 @@ from tests.promises.stores import (
 KILLED = """
 import os, signal, sys
 from contextlib import contextmanager
-from streamlog.streams.deployment import lifecycle, upgrade
+from streamlog.streams.deployment import lifecycle, rewriting
 from tests.promises.archives import open_after
 from tests.promises.stores import program
 
@@ -39,7 +39,7 @@ def step(name):
         os.kill(os.getpid(), signal.SIGKILL)
 
 @contextmanager
-def upgrading(*arguments, real=upgrade.upgrading):
+def upgrading(*arguments, real=rewriting.upgrading):
     with real(*arguments) as (producer, offsets):
         yield producer, offsets
         producer.flush()
@@ -51,7 +51,7 @@ def write_recorded(cluster, name, entries, real=lifecycle.write_recorded):
     if lifecycle.MANIFEST in entries:
         step("after the manifest")
 
-upgrade.upgrading, lifecycle.write_recorded = upgrading, write_recorded
+rewriting.upgrading, lifecycle.write_recorded = upgrading, write_recorded
 os.chdir(sys.argv[1])
 with open_after(3) as cluster:
     program(cluster, sys.argv[3] == "True").run(stop_at_end=True)
@@ -149,7 +149,8 @@ def test_reader_follows_the_upgrade(oldest):
 def test_changelogs_are_searched_only_once(has_distinct, monkeypatch):
     with open_after(3, sync="off") as cluster:
         program(cluster, has_distinct).run(stop_at_end=True)
-        monkeypatch.delattr(old_forms.OldEntries, "add")
+        for kind in (old_forms._OldStates, old_forms._OldJoinRecords, old_forms._OldDistinctEntries):
+            monkeypatch.delattr(kind, "is_old")
         run_round(cluster, 1, has_distinct)
         assert stores_of(program(cluster, has_distinct)) == expected(has_distinct)[1][0][0]
 

@@ -14,9 +14,9 @@ from streamlog.client.services.record_sizes import any_size
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, SWAP, Swap, write_recorded
+from streamlog.streams.deployment.rewriting import skip_to
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.topology import changelog_topic
-from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.store_signatures import UNFINISHED
 
 if TYPE_CHECKING:
@@ -41,9 +41,7 @@ def finish_swap(cluster: Cluster, application: str, swap: Swap) -> None:
     }
     for topic, ends in swap.skipped.items():
         for number, end in ends.items():
-            before = offsets.get(tp := TopicPartition(topic, number)) or committed.get(tp)
-            clocks = {} if before is None else decode_progress(before.metadata, False).clocks
-            offsets[tp] = OffsetAndMetadata(end, TimeProgress(clocks=clocks).encode() if clocks else "")
+            skip_to(offsets, committed, TopicPartition(topic, number), end)
     if offsets:
         commit_offsets(cluster, application, offsets)
     for store in swap.sources:

@@ -13,19 +13,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
-from streamlog.client.services.record_sizes import any_size, size_limit
+from streamlog.client.services.record_sizes import any_size
 from streamlog.columns import Columns
 from streamlog.streams.deployment.changes import StoreChange, has_other_windows, tumbling_windows
 from streamlog.streams.deployment.comparison import Facts, known_manifest, rebuild_changes
-from streamlog.streams.deployment.old_forms import Entries
-from streamlog.streams.deployment.upgrade import TIME_KEY, newest_changes, read_changelog, rearranged
+from streamlog.streams.deployment.rewriting import Changelog, Entries
+from streamlog.streams.deployment.upgrade import TIME_KEY, newest_changes, rearranged
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
-from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import SourceNode, changelog_topic, reached
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.sessions import session
-from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import decode_progress
 
 if TYPE_CHECKING:
@@ -215,22 +213,16 @@ def keep_old_windows(
     cluster, source = program.cluster, changelog_topic(program.name, store if change is None else change.was)
     if source not in cluster.topics or (change is not None and not change.can_accept):
         return
-    old, new = read_changelog(cluster, source), read_changelog(cluster, target)
-    limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
+    changelog = Changelog(cluster, target)
+    old, new = Changelog(cluster, source).read(), changelog.read()
     with internal_producer(cluster, **any_size(cluster)) as producer:
         for partition in sorted(old.keys() | new.keys()):
-            rebuilt, splitter = new.get(partition, ({}, LargeValues()))
-            kept = old[partition][0] if partition in old else {}
+            rebuilt, kept = new.get(partition, {}), old.get(partition, {})
             if change is not None and change.rearrangement is not None:
                 kept = rearranged(program, store, kept, change.rearrangement)
             entries: Entries = {key: (None, time) for key, (_, time) in rebuilt.items()}
             entries = {key: entry for key, entry in (entries | kept).items() if cutoff.covers(key, entry[1])}
             if partition in stream_times:
                 entries.setdefault(TIME_KEY, (None, stream_times[partition]))
-            if entries:
-                values, times = map(list, zip(*entries.values(), strict=True))
-                records = splitter.split(ChangelogRecords([*entries], values, times), lambda: limit)
-                producer.send_columns(
-                    target, records.values, records.keys, timestamps=records.timestamps, partition=partition
-                )
+            changelog.append(producer, partition, entries)
         producer.flush()

@@ -14,9 +14,9 @@ other forms.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -24,8 +24,6 @@ from msgspec.structs import replace
 from streamlog.record import Headers
 from streamlog.streams.deployment.comparison import Facts, known_manifest
 from streamlog.streams.deployment.manifest import EarlierPartials, StorePart
-from streamlog.streams.rows.formats import Bytes
-from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import RepartitionNode, StoreSpec, repartition_topic, upstream_of
 from streamlog.streams.steps.aggregates.functions import Average, Sum
 from streamlog.streams.steps.aggregates.members import DistinctCount, Members
@@ -39,66 +37,47 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.parts import Parts
+    from streamlog.streams.deployment.rewriting import Entries
     from streamlog.streams.rows.typedefs import AggregateState
     from streamlog.streams.steps.aggregates import Aggregates
 
-Entries = dict[bytes, tuple[bytes | None, int]]
-"""The latest value and timestamp of each key in a changelog partition."""
 _TO_BITS: Final = bytes.maketrans(b" \t", b"01")
 _FIRST_BLOCK: Final = 1 << 40
 """The block number of the first converted join record, which is above any that is in use."""
 _unpack_with_headers: Final = msgspec.msgpack.Decoder(tuple[Headers, bytes]).decode
 
 
-class OldEntries:
-    """Collects the entries of one changelog partition that may have an old form, as its records are read."""
+class OldForms(Protocol):
+    """The conversion of one store's changelog entries."""
 
-    def __init__(
-        self, is_wanted: Callable[[bytes, bytes], bool], convert: Callable[[Entries], Entries]
-    ) -> None:
-        self._is_wanted, self._convert = is_wanted, convert
-        self._entries: Entries = {}
+    def is_old(self, key: bytes, value: bytes) -> bool:
+        """Return whether a record has an old form. This is called for each record, in the changelog's order."""
 
-    def add(self, keys: Bytes, values: Bytes, timestamps: Sequence[int]) -> None:
-        """Inspect the next records of the changelog."""
-        for key, value, timestamp in zip(keys, values, timestamps, strict=True):
-            if key is not None and value is not None and self._is_wanted(key, value):
-                self._entries[key] = value, timestamp
-            elif self._entries:
-                self._entries.pop(key or b"", None)
-
-    def converted(self) -> ChangelogRecords:
-        """Return the records that replace the old entries, and start collecting again."""
-        entries, self._entries = self._convert(self._entries), {}
-        return ChangelogRecords(
-            list(entries), [value for value, _ in entries.values()], [time for _, time in entries.values()]
-        )
+    def converted(self, entries: Entries) -> Entries:
+        """Return the entries and tombstones that replace the old entries of a partition."""
 
 
-def old_entries(program: ProgramBuilder, name: str) -> OldEntries | None:
-    """Return a collector for one partition of a store, or None if its kind has always had the same form."""
+def old_forms_of(program: ProgramBuilder, name: str) -> OldForms | None:
+    """Return the conversion for a store, or None if its kind has always had the same form."""
     spec, node = program.topology.stores[name]
     if node.kind == "distinct":
-        return OldEntries(lambda _, value: value[-1:].isspace(), _distinct_entries)
+        return _OldDistinctEntries()
     if spec.join_ms is not None:
-        singles = _OldJoinRecords(spec.join_ms)
-        return OldEntries(singles.is_old, singles.converted)
-    aggregates = program.aggregates.get(name)
-    if aggregates is not None:
-        states = _OldStates(spec, aggregates)
-        if states.has_boxes or states.has_sums or states.has_counts:
-            return OldEntries(states.is_old, states.converted)
-    return None
+        return _OldJoinRecords(spec.join_ms)
+    states = _OldStates(spec, program.aggregates[name]) if name in program.aggregates else None
+    return states if states and (states.has_boxes or states.has_sums or states.has_counts) else None
 
 
-def _distinct_entries(entries: Entries) -> Entries:
-    converted: Entries = {}
-    for key, (value, time) in entries.items():
-        assert value is not None
+class _OldDistinctEntries:
+    def is_old(self, key: bytes, value: bytes) -> bool:
+        return value[-1:].isspace()
+
+    def converted(self, entries: Entries) -> Entries:
+        return {key: (value and self._encoded(value), time) for key, (value, time) in entries.items()}
+
+    def _encoded(self, value: bytes) -> bytes:
         digits = value.rstrip()
-        extra_ms = int(value[len(digits) :].translate(_TO_BITS), 2)
-        converted[key] = encode_entry(int(digits), int(digits) + extra_ms), time
-    return converted
+        return encode_entry(int(digits), int(digits) + int(value[len(digits) :].translate(_TO_BITS), 2))
 
 
 # -- stream joins --------------------------------------------------------------------------------------------

@@ -16,8 +16,8 @@ from streamlog.record import Record
 from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.incomplete_windows import Cutoff, window_start
 from streamlog.streams.deployment.parts import tables_written_by
+from streamlog.streams.deployment.rewriting import Changelog
 from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.deployment.upgrade import read_changelog
 from streamlog.streams.deployment.window_events import WindowEvents
 from streamlog.streams.rows.topology import (
     Node,
@@ -214,6 +214,6 @@ def result_keys(cluster: Cluster, application: str, stores: Collection[str]) -> 
     return {
         key.replace(ENTRY_MARK, b"@")
         for topic in topics
-        for entries, _ in read_changelog(cluster, topic).values()
+        for entries in Changelog(cluster, topic).read().values()
         for key in entries
     }

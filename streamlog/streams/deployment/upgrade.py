@@ -7,25 +7,20 @@
                         closed, and those that a shorter grace period would have closed are emitted next
     a longer retention  the windows that were evicted are deleted, because the changelog can lack their last changes
 
-All of this is one transaction with the new manifest. Processes that start together use the same transactional ID, so
-only one of them succeeds, and the others find that nothing is left to do.
-
-A second transaction of the same kind converts the entries that an earlier release has stored in other forms.
+All of this is one transaction with the new manifest. A second one converts the entries that an earlier release has stored
+in other forms.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.services.derived_topics import DerivedTopics
-from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
-from streamlog.client.services.record_sizes import any_size, size_limit
-from streamlog.errors import ProducerFencedError
+from streamlog.client.services.internals import backend_of
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.manifest import (
@@ -37,16 +32,15 @@ from streamlog.streams.deployment.manifest import (
     read_evictions,
     read_recorded,
 )
-from streamlog.streams.deployment.old_forms import Entries, old_entries, without_lists
+from streamlog.streams.deployment.old_forms import old_forms_of, without_lists
+from streamlog.streams.deployment.rewriting import Changelog, Commits, Entries, rewrite_once
 from streamlog.streams.deployment.survey import count_records, read_committed
-from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows
 from streamlog.streams.steps.aggregates.members import rearranged_members
 from streamlog.streams.steps.sessions import KeyWindows
-from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
+from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
-from streamlog.streams.tasks.restoration import await_end
 from streamlog.streams.tasks.store import MEMBER_MARK, split_key, windowed_key
 from streamlog.streams.tasks.watermarks import clock_key
 
@@ -56,11 +50,10 @@ if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.parts import Parts
+    from streamlog.streams.rows.topology import StoreSpec
+    from streamlog.streams.rows.typedefs import AggregateState
     from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 
-TIMEOUT_MS: Final = 900_000
-"""The longest transaction that brokers allow by default."""
-RETRY_MS: Final = 200
 TIME_KEY: Final = windowed_key(b"", 0)
 """The key of a tombstone that only carries a stream time."""
 
@@ -73,12 +66,38 @@ def upgrade(
     manifest: Manifest,
 ) -> None:
     """Apply changes to stores, and record a manifest that has their new definitions."""
-    wait_ms = RETRY_MS
-    while not _is_upgraded(cluster, program.name, parts, changes):
-        try:
-            _upgrade(program, cluster, parts, changes, manifest)
-        except ProducerFencedError:
-            runtime_of(cluster).waiter().wait(wait_ms := 2 * wait_ms)
+    application = program.name
+    renamed = [change.was for name, change in changes.items() if change.was != name]
+
+    def write(producer: Producer, offsets: Commits) -> None:
+        committed = cluster.consumer_group(application).offsets()
+        backfills = Backfills(cluster, application, parts, committed)
+        backfills.follow(changes)
+        partials = dict(manifest.partials)
+        entries: dict[str, bytes | None] = {}
+        for name, change in changes.items():
+            times = stream_times(program, cluster, parts, name, change, offsets)
+            if evicted := evicted_starts(program, cluster, name, change.was, change.evicted_ms):
+                entries[EVICTED + name] = msgspec.json.encode(evicted)
+            _rewrite_changelog(program, cluster, producer, name, change, times, evicted)
+            topic = parts.partial_moves.get(name, "")
+            if change.rearrangement and topic in cluster.topics and count_records(cluster, topic, committed):
+                move = cluster.topic(topic)
+                waiting = EarlierPartials([part.high_watermark for part in move], change.rearrangement)
+                partials[move.topic_id] = [*partials.get(move.topic_id, ()), waiting]
+        stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
+        entries[MANIFEST] = msgspec.json.encode(replace(manifest, stores=stores, partials=partials))
+        entries |= {name: parts.stores[name].signature.encode() for name in changes} | dict.fromkeys(renamed)
+        if backfills.entries:
+            entries[BACKFILLS] = msgspec.json.encode(backfills.entries)
+        for key, value in entries.items():
+            producer.send(stores_topic(application), value, key=key.encode())
+
+    if rewrite_once(
+        cluster, application, lambda: not _is_upgraded(cluster, application, parts, changes), write
+    ):
+        for was in renamed:
+            cluster.delete_topic(changelog_topic(application, was))
 
 
 def _is_upgraded(
@@ -93,68 +112,6 @@ def _is_upgraded(
     )
 
 
-@contextmanager
-def upgrading(
-    cluster: Cluster, application: str
-) -> Iterator[tuple[Producer, dict[TopicPartition, OffsetAndMetadata]]]:
-    """Open a transaction that fences other upgrades. Yield its producer, and a dict for the offsets to commit."""
-    options = {"transaction_timeout_ms": TIMEOUT_MS, **any_size(cluster)}
-    with (
-        cluster.consumer(group_id=application, enable_auto_commit=False) as consumer,
-        internal_producer(cluster, transactional_id=f"{application}-upgrade", **options) as producer,
-        producer.transaction() as transaction,
-    ):
-        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        yield producer, offsets
-        if offsets:
-            transaction.commit_offsets(consumer, offsets)
-
-
-def _upgrade(
-    program: ProgramBuilder,
-    cluster: Cluster,
-    parts: Parts,
-    changes: Mapping[str, StoreChange],
-    manifest: Manifest,
-) -> None:
-    application = program.name
-    renamed = [change.was for name, change in changes.items() if change.was != name]
-    with upgrading(cluster, application) as (producer, offsets):
-        if _is_upgraded(cluster, application, parts, changes):
-            return
-        committed = cluster.consumer_group(application).offsets()
-        backfills = Backfills(cluster, application, parts, committed)
-        backfills.follow(changes)
-        partials = dict(manifest.partials)
-        for name, change in changes.items():
-            times = stream_times(program, cluster, parts, name, change, offsets)
-            evicted = evicted_starts(program, cluster, name, change.was, change.evicted_ms)
-            if evicted:
-                key = EVICTED + name
-                producer.send(stores_topic(application), msgspec.json.encode(evicted), key=key.encode())
-            for partition, records in _changelog_records(program, cluster, name, change, times, evicted):
-                keys, values, timestamps, _ = records
-                target = changelog_topic(application, name)
-                producer.send_columns(target, values, keys, timestamps=timestamps, partition=partition)
-            topic = parts.partial_moves.get(name, "")
-            if change.rearrangement and topic in cluster.topics and count_records(cluster, topic, committed):
-                move = cluster.topic(topic)
-                waiting = EarlierPartials([part.high_watermark for part in move], change.rearrangement)
-                partials[move.topic_id] = [*partials.get(move.topic_id, ()), waiting]
-        stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
-        entries: dict[str, bytes | None] = {
-            MANIFEST: msgspec.json.encode(replace(manifest, stores=stores, partials=partials)),
-            **{name: parts.stores[name].signature.encode() for name in changes},
-            **dict.fromkeys(renamed),
-        }
-        if backfills.entries:
-            entries[BACKFILLS] = msgspec.json.encode(backfills.entries)
-        for key, value in entries.items():
-            producer.send(stores_topic(application), value, key=key.encode())
-    for was in renamed:
-        cluster.delete_topic(changelog_topic(application, was))
-
-
 def upgrade_forms(
     program: ProgramBuilder, cluster: Cluster, parts: Parts, recorded: Manifest | None
 ) -> list[str]:
@@ -163,42 +120,25 @@ def upgrade_forms(
     The step can be repeated, because it finds nothing to convert the second time.
     """
     topic_ids = {name: cluster.topic(changelog_topic(program.name, name)).topic_id for name in parts.stores}
-    unchecked = [name for name in topic_ids if recorded and topic_ids[name] not in recorded.upgraded]
-    # Most changelogs have no such entry, and then need no transaction.
-    names = [name for name in unchecked if _converted_forms(program, cluster, name)]
-    wait_ms = RETRY_MS
-    while names:
-        try:
-            with upgrading(cluster, program.name) as (producer, _):
-                # Read again, because another process may have converted and then changed the entries meanwhile.
-                for name in names:
-                    topic = changelog_topic(program.name, name)
-                    for partition in cluster.topic(topic):
-                        await_end(cluster, partition.topic_partition)
-                    for number, (keys, values, times, _) in _converted_forms(program, cluster, name).items():
-                        producer.send_columns(topic, values, keys, timestamps=times, partition=number)
-            break
-        except ProducerFencedError:
-            runtime_of(cluster).waiter().wait(wait_ms := 2 * wait_ms)
+    forms = {
+        changelog_topic(program.name, name): old
+        for name in topic_ids
+        if recorded and topic_ids[name] not in recorded.upgraded and (old := old_forms_of(program, name))
+    }
+
+    def is_needed() -> bool:
+        # An open transaction may be that of an upgrade that was killed, which only the next one ends.
+        reads = (Changelog(cluster, topic).read(old.is_old, waits=False) for topic, old in forms.items())
+        return any(entries for partitions in reads for entries in partitions.values())
+
+    def write(producer: Producer, _: Commits) -> None:
+        for topic, old in forms.items():
+            changelog = Changelog(cluster, topic)
+            for number, entries in changelog.read(old.is_old).items():
+                changelog.append(producer, number, old.converted(entries))
+
+    rewrite_once(cluster, program.name, is_needed, write)
     return sorted(topic_ids.values())
-
-
-def _converted_forms(program: ProgramBuilder, cluster: Cluster, name: str) -> dict[int, ChangelogRecords]:
-    """Return the records to append to each partition of a changelog that has entries in an old form."""
-    topic = changelog_topic(program.name, name)
-    partitions = {
-        number: (old, LargeValues())
-        for number in range(len(cluster.topic(topic)))
-        if (old := old_entries(program, name))
-    }
-    for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")) if partitions else ():
-        old, large_values = partitions[part.partition]
-        old.add(*large_values.join(part.keys or [], part.values or [], part.timestamps or []))
-    return {
-        number: large_values.split(records, lambda: size_limit(cluster, topic) or 2 * FRAGMENT_BYTES_MAX)
-        for number, (old, large_values) in partitions.items()
-        if (records := old.converted()).keys
-    }
 
 
 def stream_times(
@@ -207,7 +147,7 @@ def stream_times(
     parts: Parts,
     name: str,
     change: StoreChange,
-    offsets: dict[TopicPartition, OffsetAndMetadata],
+    offsets: Commits,
 ) -> dict[int, int]:
     """Return the stream time at which each partition of a store must resume, and put it into `offsets`."""
     shift_ms = time_shift_ms(program, name, change)
@@ -242,7 +182,7 @@ def put_times(
     parts: Parts,
     name: str,
     times: Mapping[int, int],
-    offsets: dict[TopicPartition, OffsetAndMetadata],
+    offsets: Commits,
 ) -> None:
     """Put the stream time of each partition of a store into `offsets`."""
     committed = backend_of(cluster).coordinator.committed(program.name, None)
@@ -287,15 +227,16 @@ def evicted_starts(
     }
 
 
-def _changelog_records(
+def _rewrite_changelog(
     program: ProgramBuilder,
     cluster: Cluster,
+    producer: Producer,
     name: str,
     change: StoreChange,
     times: Mapping[int, int],
     evicted: Mapping[int, int],
-) -> Iterator[tuple[int, ChangelogRecords]]:
-    """Yield the records to append to each partition of a store's changelog."""
+) -> None:
+    """Append the changed entries to each partition of a store's changelog."""
     spec, _ = program.topology.stores[name]
     source = cluster.topic(changelog_topic(program.name, change.was))
     target = changelog_topic(program.name, name)
@@ -304,14 +245,14 @@ def _changelog_records(
     if isinstance(spec.windows, KeyWindows):  # their entries are right, and the store hides partial windows
         evicted = {}
     is_rewritten = change.rearrangement is not None or change.was != name
-    # Read before the first record is sent. Reading waits for open transactions, including the upgrade's own.
-    stored = read_changelog(cluster, source.name) if is_rewritten or evicted else {}
+    changelog = Changelog(cluster, target)
+    earlier = changelog if change.was == name else Changelog(cluster, source.name)
+    stored = earlier.read() if is_rewritten or evicted else {}
     if change.grace_ms > 0:
         # A task that commits no stream time takes it from the changelog.
         for partition, time in times.items():
-            yield partition, ChangelogRecords([TIME_KEY], [None], [time])
-    limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
-    for partition, (entries, large_values) in stored.items():
+            changelog.append(producer, partition, {TIME_KEY: (None, time)})
+    for partition, entries in stored.items():
         if change.rearrangement is not None:
             entries = rearranged(program, name, entries, change.rearrangement)
         tombstones: Entries = {
@@ -319,48 +260,34 @@ def _changelog_records(
             for key, (_, time) in entries.items()
             if partition in evicted and split_key(key)[1] <= evicted[partition]
         }
-        entries = entries | tombstones if is_rewritten else tombstones
-        if entries:
-            values, timestamps = map(list, zip(*entries.values(), strict=True))
-            splitter = large_values if change.was == name else LargeValues()
-            yield partition, splitter.split(ChangelogRecords([*entries], values, timestamps), lambda: limit)
-
-
-def read_changelog(cluster: Cluster, topic: str) -> dict[int, tuple[Entries, LargeValues]]:
-    """Return the entries of each partition of a changelog, and the fragments that it has."""
-    for partition in cluster.topic(topic):
-        await_end(cluster, partition.topic_partition)
-    partitions: dict[int, tuple[Entries, LargeValues]] = {}
-    for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
-        entries, large_values = partitions.setdefault(part.partition, ({}, LargeValues()))
-        columns = large_values.join(part.keys or [], part.values or [], part.timestamps or [])
-        for key, value, timestamp in zip(*columns, strict=True):
-            entries.pop(key or b"", None)  # the entries stay in the order of their last change
-            if value is not None:
-                entries[key or b""] = value, timestamp
-    return partitions
+        changelog.append(producer, partition, entries | tombstones if is_rewritten else tombstones)
 
 
 def rearranged(program: ProgramBuilder, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
     """Convert the entries of an aggregation. Those that are no longer needed get the value None."""
-    spec, _ = program.topology.stores[name]
-    format = spec.format.exact
-    has_boxes = isinstance(spec.windows, KeyWindows)
-    entries = without_lists(entries) if has_boxes else entries
-
-    def converted(data: bytes) -> bytes | None:
-        return format.encode_one(rearrange(format.decode_one(data) if data else None))
-
-    def of_entry(data: bytes) -> bytes | None:
-        return b"[%b]" % (converted(data[1:-1]) or b"") if has_boxes else converted(data)
-
     members: dict[bytes, Any] = {key: entry for key, entry in entries.items() if key.startswith(MEMBER_MARK)}
     return {
-        **{
-            key: (None if data is None else of_entry(data), time)
-            for key, (data, time) in entries.items()
-            if key not in members
-        },
+        **with_states(program.topology.stores[name][0], entries, lambda _, state: rearrange(state)),
         **{key: (None, time) for key, (_, time) in members.items()},
         **rearranged_members(members, rearrange.sources, program.aggregates[name].parts),
+    }
+
+
+def with_states(
+    spec: StoreSpec, entries: Entries, convert: Callable[[bytes, AggregateState], AggregateState]
+) -> Entries:
+    """Return the entries of an aggregation after converting each state, given its group. Members stay as they are."""
+    format, has_boxes = spec.format.exact, isinstance(spec.windows, KeyWindows)
+
+    def of_state(group: bytes, data: bytes) -> bytes | None:
+        return format.encode_one(convert(group, format.decode_one(data))) if data else None
+
+    def of_entry(key: bytes, data: bytes) -> bytes | None:
+        if has_boxes:
+            return b"[%b]" % (of_state(key.partition(ENTRY_MARK)[0], data[1:-1]) or b"")
+        return of_state(key if spec.windows is None else split_key(key)[0], data)
+
+    return {
+        key: (data if data is None or key.startswith(MEMBER_MARK) else of_entry(key, data), time)
+        for key, (data, time) in (without_lists(entries) if has_boxes else entries).items()
     }

@@ -1,6 +1,6 @@
 """The functions that run an application step by step, follow its progress, and reset or rebuild it."""
 
-from streamlog.streams.running.conversion import Conversion, convert_state, is_converted
+from streamlog.streams.conversion import Conversion, convert_state, is_converted
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import opened, release_results, run, step
 from streamlog.streams.running.reset import (

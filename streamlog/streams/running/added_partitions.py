@@ -27,8 +27,8 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.findings import Finding, Kind
 from streamlog.streams.deployment.manifest import MANIFEST, Manifest
 from streamlog.streams.deployment.refusal import refusal
+from streamlog.streams.deployment.rewriting import upgrading
 from streamlog.streams.deployment.survey import count_records, read_committed
-from streamlog.streams.deployment.upgrade import upgrading
 from streamlog.streams.rows.topology import (
     StoreSpec,
     changelog_topic,

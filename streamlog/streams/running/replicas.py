@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.retention_limits import RetentionLimits
@@ -24,7 +24,8 @@ from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.changes import longest_retention_ms
 from streamlog.streams.deployment.manifest import read_evictions, read_recorded
-from streamlog.streams.deployment.old_forms import OldEntries, old_entries
+from streamlog.streams.deployment.old_forms import OldForms, old_forms_of
+from streamlog.streams.deployment.rewriting import Entries, as_records, keep_latest
 from streamlog.streams.deployment.upgrade import evicted_starts
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
@@ -57,22 +58,27 @@ class Replica(LoggedStore):
     Attributes:
         updated_ms: The wall-clock time at which the replica was last up to date.
         stalled_offset: The start of a transaction that an earlier update has already waited for in vain.
-        old: Collects the entries in old forms, if no run has converted those in the changelog yet.
+        old: The conversion of old entries, if no run has converted those in the changelog yet.
     """
 
     updated_ms = 0
     stalled_offset = -1
-    old: OldEntries | None = None
+    old: OldForms | None = None
+
+    def __init__(self, spec: StoreSpec, store: Any, place: TopicPartition) -> None:
+        super().__init__(spec, store, place)
+        self._old_entries: Entries = {}
 
     def apply(self, keys: Bytes, values: Bytes, timestamps: list[int]) -> None:
         super().apply(keys, values, timestamps)
         if self.old is not None:
-            self.old.add(keys, values, timestamps)
+            keep_latest(self._old_entries, keys, values, timestamps, self.old.is_old)
 
     def convert_old_entries(self) -> None:
         """Apply the records that the next run will append to the changelog."""
-        if self.old is not None and (records := self.old.converted()).keys:
-            self.store.restore(records.keys, records.values, records.timestamps)
+        entries, self._old_entries = self._old_entries, {}
+        if self.old is not None and entries:
+            self.store.restore(*as_records(self.old.converted(entries))[:3])
 
 
 class Replicas:
@@ -206,7 +212,7 @@ class Replicas:
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms
                 if self._spec.name in self._program.aggregates and not is_upgraded():
-                    replica.old = old_entries(self._program, self._spec.name)
+                    replica.old = old_forms_of(self._program, self._spec.name)
                 if self._spec.windows is not None:
                     replica.store.restore_eviction(evicted(), tp.partition)
         stable = self._await_markers(consumer, ends, stable)

@@ -11,23 +11,29 @@ converted nor computed keeps its signature, so the program refuses to run until 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open as open_cluster
-from streamlog.client.services.internals import backend_of, runtime_of
-from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, size_limit
-from streamlog.errors import ProducerFencedError
-from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
+from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
 from streamlog.streams.app import Streams
 from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import known_manifest, store_changes
 from streamlog.streams.deployment.manifest import MANIFEST, Manifest, read_recorded
-from streamlog.streams.deployment.old_forms import old_entries, with_decimals, without_lists
+from streamlog.streams.deployment.old_forms import old_forms_of, with_decimals
+from streamlog.streams.deployment.rewriting import (
+    Changelog,
+    Commits,
+    Entries,
+    as_records,
+    rewrite_once,
+    skip_to,
+)
 from streamlog.streams.deployment.survey import read_committed
-from streamlog.streams.deployment.upgrade import RETRY_MS, Entries, read_changelog, upgrading
+from streamlog.streams.deployment.upgrade import with_states
 from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import (
     THEN,
@@ -43,10 +49,6 @@ from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.steps.aggregates.members import Members, OfSorted, sorted_members
 from streamlog.streams.steps.aggregates.partial_codec import PartialCodec
 from streamlog.streams.steps.materialize import kept
-from streamlog.streams.steps.sessions import KeyWindows
-from streamlog.streams.tasks.key_window_store import ENTRY_MARK
-from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
-from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.store import MEMBER_MARK, Store, split_key, windowed_keys
 from streamlog.streams.tasks.store_signatures import UNFINISHED, stored_entries
 
@@ -110,19 +112,18 @@ def is_converted(cluster: Cluster, application: str, version: str) -> bool:
 def convert_state(conversion: Conversion) -> None:
     """Convert a program's state, unless that has been done. Processes of an earlier version must have stopped."""
     program = conversion.build()
-    cluster, wait_ms = program.cluster, RETRY_MS
+    cluster = program.cluster
     if (swap := read_recorded(cluster, program.name).swap) is not None:
         finish_swap(cluster, program.name, swap)
-    while not is_converted(cluster, program.name, conversion.version):
-        if not _Step(conversion, program).is_needed:
-            return
-        try:
-            with upgrading(cluster, program.name) as (producer, offsets):
-                # Another process may have converted the state, and continued, before this one could fence it.
-                if not is_converted(cluster, program.name, conversion.version):
-                    _Step(conversion, program).apply(producer, offsets)
-        except ProducerFencedError:
-            runtime_of(cluster).waiter().wait(wait_ms := 2 * wait_ms)
+    rewrite_once(
+        cluster,
+        program.name,
+        lambda: (
+            not is_converted(cluster, program.name, conversion.version)
+            and _Step(conversion, program).is_needed
+        ),
+        lambda producer, offsets: _Step(conversion, program).apply(producer, offsets),
+    )
 
 
 class _Step:
@@ -178,17 +179,14 @@ class _Step:
         self._changed -= unreadable | self._followers
         self.is_needed = bool(self._changed or self._followers)
 
-    def apply(self, producer: Producer, offsets: dict[TopicPartition, OffsetAndMetadata]) -> None:
+    def apply(self, producer: Producer, offsets: Commits) -> None:
         """Write the new state. All reading comes first, because it waits for open transactions, including this one."""
         application, cluster = self._program.name, self._cluster
         self._deployment.restore_offsets()
         names = self._changed & self._converters.keys()
         used = names | (self._roots | self._followers if self._followers else set())
-        topics = {name: changelog_topic(application, name) for name in sorted(used)}
-        read = {name: read_changelog(cluster, topic) for name, topic in topics.items()}
-        old = {
-            name: {number: entries for number, (entries, _) in some.items()} for name, some in read.items()
-        }
+        changelogs = {name: Changelog(cluster, changelog_topic(application, name)) for name in sorted(used)}
+        old = {name: changelog.read() for name, changelog in changelogs.items()}
         new = {name: self._converted(name, old[name]) if name in names else old[name] for name in old}
         rows = self._recompute(old, new) if self._followers else []
         resent = {
@@ -196,13 +194,13 @@ class _Step:
             for name, topic in self._parts.partial_moves.items()
             if name in names and topic in cluster.topics
         }
-        self._skip({*self._skipped, *resent}, offsets)
-        for name, topic in topics.items():
-            limit = size_limit(cluster, topic) or 2 * FRAGMENT_BYTES_MAX
+        committed = backend_of(cluster).coordinator.committed(application, None)
+        for topic in sorted({*self._skipped, *resent}.intersection(cluster.topics)):
+            for partition in cluster.topic(topic):
+                skip_to(offsets, committed, partition.topic_partition, partition.high_watermark)
+        for name, changelog in changelogs.items():
             for number, changes in _differences(old[name], new[name]):
-                splitter = read[name][number][1] if number in read[name] else LargeValues()
-                keys, values, times, _ = splitter.split(changes, lambda: limit)  # noqa: B023
-                producer.send_columns(topic, values, keys, timestamps=times, partition=number)
+                changelog.append(producer, number, changes)
         for topic, number, (keys, values, times, _) in [
             *rows,
             *(one for some in resent.values() for one in some),
@@ -227,39 +225,13 @@ class _Step:
         }
         return replace(manifest, stores=manifest.stores | stores, moves=manifest.moves | moves)
 
-    def _skip(self, topics: set[str], offsets: dict[TopicPartition, OffsetAndMetadata]) -> None:
-        """Commit the end offsets of repartition topics, and keep the stream times that were committed with them."""
-        committed = backend_of(self._cluster).coordinator.committed(self._program.name, None)
-        for topic in sorted(topics.intersection(self._cluster.topics)):
-            for partition in self._cluster.topic(topic):
-                before = committed.get(partition.topic_partition)
-                clocks = {} if before is None else decode_progress(before.metadata, False).clocks
-                metadata = TimeProgress(clocks=clocks).encode() if clocks else ""
-                offsets[partition.topic_partition] = OffsetAndMetadata(partition.high_watermark, metadata)
-
     # -- aggregations ----------------------------------------------------------------------------------------
 
     def _converted(self, name: str, contents: Contents) -> Contents:
         """Return the entries of an aggregation in their current form."""
-        spec, _ = self._program.topology.stores[name]
-        format, convert = spec.format.exact, self._converters[name].converted
-
-        def of_state(key: bytes, data: bytes) -> bytes:
-            return format.encode_one(convert(key, format.decode_one(data))) or b""
-
-        def of_entry(key: bytes, data: bytes) -> bytes:
-            if not isinstance(spec.windows, KeyWindows):
-                return of_state(key if spec.windows is None else split_key(key)[0], data)
-            return b"[%b]" % (data[1:-1] and of_state(key.partition(ENTRY_MARK)[0], data[1:-1]))
-
-        if isinstance(spec.windows, KeyWindows):
-            contents = {number: _live(without_lists(entries)) for number, entries in contents.items()}
-        converted: Contents = {
-            number: {
-                key: (data if key.startswith(MEMBER_MARK) or not data else of_entry(key, data), time)
-                for key, (data, time) in entries.items()
-            }
-            for number, entries in contents.items()
+        spec, convert = self._program.topology.stores[name][0], self._converters[name].converted
+        converted = {
+            number: _live(with_states(spec, entries, convert)) for number, entries in contents.items()
         }
         for entries in converted.values():
             for position in self._converters[name].of_members:
@@ -272,7 +244,7 @@ class _Step:
         assert isinstance(part, OfSorted)
         format, member_format = spec.format.exact, Store(name, spec.format).members.format
         stored = {
-            key: member_format.decode_one(data)
+            key: member_format.decode_one(data or b"")
             for key, (data, _) in entries.items()
             if key.startswith(MEMBER_MARK)
         }
@@ -286,7 +258,7 @@ class _Step:
         for (group, start_ms), values in groups.items():
             (key,) = windowed_keys([group], start_ms)
             data, time = entries[key]
-            state, members = list(format.decode_one(data)), Members(Store(name, format), None, [group])
+            state, members = list(format.decode_one(data or b"")), Members(Store(name, format), None, [group])
             (state[position],) = part.updated(members, position, [None], [values], None)
             entries[key] = format.encode_one(state), time
             for own, member in zip(
@@ -347,18 +319,20 @@ class _Step:
             app.program.outputs.update(program.outputs)
             app.run(stop_at_end=True)
             for name in self._followers:
-                new[name] = _contents(scratch, changelog_topic(program.name, name))
-            results = {topic: _contents(scratch, topic) for topic in program.outputs}
+                new[name] = Changelog(scratch, changelog_topic(program.name, name)).read()
+            results = {topic: Changelog(scratch, topic).read() for topic in program.outputs}
         stale = {key for name in self._followers for entries in old[name].values() for key in entries}
         for name in self._followers & self._converters.keys():
             stale -= self._keep_emptied(name, old[name], new[name])
         corrections = []
         for topic, contents in results.items():
-            before = _contents(self._cluster, topic)
+            before = Changelog(self._cluster, topic).read()
             for number, entries in before.items():  # A row that the old stores do not explain is another's.
                 others = {key: entry for key, entry in entries.items() if key not in stale}
                 contents[number] = others | contents.get(number, {})
-            corrections += [(topic, number, changes) for number, changes in _differences(before, contents)]
+            corrections += [
+                (topic, number, as_records(changes)) for number, changes in _differences(before, contents)
+            ]
         return corrections
 
     def _keep_emptied(self, name: str, old: Contents, new: Contents) -> set[bytes]:
@@ -393,7 +367,7 @@ def _fill(app: Streams, root: Node, partitions: int, contents: Contents) -> None
     spec = root.store
     assert spec is not None
     app.cluster.create_topic(topic := f"{spec.name}.rows", partitions)
-    with app.cluster.producer(max_request_size=RECORD_BYTES_MAX) as producer:
+    with internal_producer(app.cluster, max_request_size=RECORD_BYTES_MAX) as producer:
         for number, entries in contents.items():
             for key, (data, time) in entries.items():
                 if not key.startswith(MEMBER_MARK):
@@ -409,25 +383,18 @@ def _fill(app: Streams, root: Node, partitions: int, contents: Contents) -> None
 
 def _in_current_form(program: RunnableProgram, name: str, entries: Entries) -> Entries:
     """Return the entries of a store as the application will have them once it has started."""
-    if (collector := old_entries(program, name)) is None:
+    if (forms := old_forms_of(program, name)) is None:
         return entries
-    collector.add(
-        list(entries), [data for data, _ in entries.values()], [time for _, time in entries.values()]
-    )
-    keys, values, times, _ = collector.converted()
-    return _live(entries | dict(zip(cast(list[bytes], keys), zip(values, times, strict=True), strict=True)))
+    old = {key: entry for key, entry in entries.items() if forms.is_old(key, entry[0] or b"")}
+    return _live(entries | forms.converted(old))
 
 
 def _live(entries: Entries) -> Entries:
     return {key: entry for key, entry in entries.items() if entry[0] is not None}
 
 
-def _contents(cluster: Cluster, topic: str) -> Contents:
-    return {number: entries for number, (entries, _) in read_changelog(cluster, topic).items()}
-
-
-def _differences(old: Contents, new: Contents) -> Iterator[tuple[int, ChangelogRecords]]:
-    """Yield the records that turn each partition's old entries into the new ones."""
+def _differences(old: Contents, new: Contents) -> Iterator[tuple[int, Entries]]:
+    """Yield the changes that turn each partition's old entries into the new ones."""
     for number in sorted(old.keys() | new.keys()):
         before, after = old.get(number, {}), new.get(number, {})
         changes: Entries = {key: (None, time) for key, (_, time) in before.items() if key not in after}
@@ -436,5 +403,4 @@ def _differences(old: Contents, new: Contents) -> Iterator[tuple[int, ChangelogR
             if data != was:
                 changes[key] = data, max(time, was_ms)
         if changes:
-            values, times = map(list, zip(*changes.values(), strict=True))
-            yield number, ChangelogRecords([*changes], values, times)
+            yield number, changes
