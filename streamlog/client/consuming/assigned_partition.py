@@ -391,7 +391,8 @@ def _read(
 
     read = fields if group_id is None or "headers" in fields else fields | {COPY_HEADERS}
     part: Any
-    part, next_offset, size_bytes = read_columns(*(*arguments, read))
+    with_fields: Any = (*arguments, read)
+    part, next_offset, size_bytes = read_columns(*with_fields)
     if group_id is not None and part and part.headers is not None:
         if any(headers[-1][0] == TOPIC for headers in filter(None, part.headers)):
             part = selected_records(

@@ -1,6 +1,6 @@
 """Topics that have moved from one queue to another.
 
-The new queue must be told whether to run the finished jobs. The failed jobs stay with the former queue, and must not
+The user chooses whether the new queue runs the finished jobs. The failed jobs stay with the former queue, and must not
 be enqueued again: their copies would be for that queue only.
 """
 

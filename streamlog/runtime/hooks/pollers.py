@@ -15,7 +15,7 @@ from typing import Any, Final
 from streamlog.runtime import is_main_thread
 
 _OTHER_EXECUTORS: Final = ("anyio.", "trio.", "twisted.", "multiprocessing.pool")
-"""The module prefixes of thread pools whose jobs cannot be told apart, except by their context variables."""
+"""The module prefixes of thread pools whose jobs can be distinguished only by their context variables."""
 
 
 class Poller:

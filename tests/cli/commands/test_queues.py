@@ -74,7 +74,7 @@ def test_one_name_leads_from_the_lists_to_the_other_commands(cli: Any, store: st
     ]
     assert len(cli("queues", "jobs", "work", "waiting", "--limit", "1", "--json").json) == 1
     cli("queues", "purge", "work", "--jobs").failed(2, "at least one")
-    cli("queues", "purge", "work", "--jobs", "later", "").failed(2, "nothing was discarded")
+    cli("queues", "purge", "work", "--jobs", "later", "").failed(2, "cannot be empty")
     purged = cli("queues", "purge", "work", "--jobs", "tasks-1@2", "--jobs", "later", "--json").json
     assert purged == {"queue": "work", "waiting": 1, "scheduled": 1, "failed": 0}
     assert cli("queues", "retry", "work", "tasks-1@0").text == "enqueued 1 failed job again\n"
