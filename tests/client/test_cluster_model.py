@@ -93,7 +93,7 @@ class ClusterModel(RuleBasedStateMachine):
         self.compacted: set[str] = set()
         self.created = 0
         self.now_ms = time.time_ns() // 1_000_000
-        self.reader = self.cluster.consumer()
+        self.reader = self.cluster.consumer(auto_offset_reset="earliest")
 
     def teardown(self) -> None:
         if hasattr(self, "cluster"):
@@ -297,7 +297,7 @@ class ClusterModel(RuleBasedStateMachine):
     def reopen(self) -> None:
         self.cluster.close()
         self.cluster = streamlog.open(self.path / "d", sync="off", log_cleaner_enable=False)
-        self.reader = self.cluster.consumer()
+        self.reader = self.cluster.consumer(auto_offset_reset="earliest")
         self.assign()
 
     # -- invariants ------------------------------------------------------------------------------------------
