@@ -73,11 +73,15 @@ def _has_entries(topic: str) -> bool:
 
 
 def _has_record(copies: Copies, place: Place, start: int, end: int) -> bool:
+    # The target's cleaner writes a tombstone for each copied row that expires.
+    policy = readable_config(copies.target, place.topic).get("cleanup.policy", "")
+    expires = "compact" in policy and "delete" in policy
     with (
         suppress(AuthorizationError, CorruptRecordError),
         closing(read_records(copies.target, place.tp, start)) as records,
     ):
-        return (record := next(records, None)) is not None and record.offset < end
+        own = (record for record in records if record.value is not None or not expires)
+        return (record := next(own, None)) is not None and record.offset < end
     return False
 
 

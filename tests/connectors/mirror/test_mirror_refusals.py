@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 
 import pytest
+import time_machine
 
 import streamlog
 from streamlog import connectors
@@ -98,6 +99,28 @@ def test_commands_name_their_flags(tmp_path, capsys):
             send(opened, "in", range(1))
         words = ["connect", f"kafka://{cluster.listen(port=0).bootstrap_servers}", "in", "--dir", target]
         assert [main(words), main([*words, "--append"])] == [1, 0]
+
+
+def test_tombstones_of_expired_rows_are_not_the_targets_own(cluster, other):
+    def declare(cluster):
+        return cluster.declare_topic("in", key=int, value=int, table=True, partitions=2, retention_ms="1h")
+
+    with time_machine.travel("2030-01-01") as clock:
+        for key in range(4):
+            declare(cluster).write(1, key=key)
+        streamlog.mirror(cluster, other)
+        clock.shift(7200)
+        other.clean()
+        assert [record.value for record in declare(other).read()] == [None] * 4
+        declare(cluster).write(2, key=0)
+        streamlog.mirror(cluster, other)
+        assert declare(other).items() == [(0, 2)]
+
+        declare(other).write(None, key=0)
+        declare(other).write(3, key=0)
+        declare(cluster).write(4, key=0)
+        with pytest.raises(IllegalStateError, match="records of its own"):
+            streamlog.mirror(cluster, other)
 
 
 def test_copies_of_other_sources_and_aborted_records_are_not_the_targets_own(cluster, other):
