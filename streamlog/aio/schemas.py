@@ -69,7 +69,7 @@ class SchemaRegistry:
         """Return the effective compatibility level of a subject, or the default."""
         return await self._workers.call(self._blocking.compatibility, subject)
 
-    async def set_compatibility(self, level: str | None, subject: str | None = None) -> None:
+    async def set_compatibility(self, level: str | None, subject: str = OMITTED) -> None:
         """Set the compatibility level of a subject, or the default."""
         await self._workers.call(self._blocking.set_compatibility, level, subject)
 

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Generator
-from contextvars import Context
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAwait
 from streamlog.client.cancellation import Cancellation
-from streamlog.client.groups.worker import current_worker
 from streamlog.errors import UnsupportedOperationError
 from streamlog.runtime import thread_pool
 
@@ -42,8 +41,8 @@ class Statement(NeedsAsyncFor, NeedsAwait):
 
     async def _executed(self) -> Rows:
         """Execute the statement in a thread. If the task is cancelled, a running query stops as well."""
-        cancellation, context = Cancellation(), Context()
-        context.run(current_worker.set, current_worker.get())  # a lookup checks that worker's pending outputs
+        cancellation = Cancellation()
+        context = copy_context()  # it identifies the task's transaction and its `process` worker
         try:
             rows = await asyncio.shield(
                 self._workers.submit(partial(context.run, cancellation.run, self._execute), waits=True)

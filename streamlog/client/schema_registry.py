@@ -230,13 +230,13 @@ class SchemaRegistry(Protocol):
             The level, such as `"BACKWARD"`.
         """
 
-    def set_compatibility(self, level: str | None, subject: str | None = None) -> None:
+    def set_compatibility(self, level: str | None, subject: str = OMITTED) -> None:
         """Set the compatibility level for the schemas that are registered from now on.
 
         Args:
             level: `"BACKWARD"`, `"FORWARD"` or `"FULL"`, each optionally followed by `"_TRANSITIVE"`, or
                 `"NONE"` to accept any change. None restores the default.
-            subject: The subject, or None to set the default of all subjects.
+            subject: The subject. Omit it to set the default of all subjects.
 
         Raises:
             SchemaRegistryError: The level is invalid.

@@ -92,9 +92,9 @@ class EmbeddedRegistry(Registry):
     def compatibility(self, subject: str | None = None) -> str:
         return self.log.read(lambda state: rules.level_of(state, subject))
 
-    def set_compatibility(self, level: str | None, subject: str | None = None) -> None:
+    def set_compatibility(self, level: str | None, subject: str = OMITTED) -> None:
         checked = None if level is None else checked_level(level)
-        name = None if subject is None else checked_subject(subject)
+        name = None if selection("subject", subject) is None else checked_subject(subject)
         self.log.change(lambda state: rules.set_level(state, name, checked))
 
     def delete(self, subject: str, version: int | str = OMITTED, *, permanent: bool = False) -> list[int]:

@@ -350,12 +350,13 @@ class RemoteRegistry(Registry):
             return self.compatibility()  # Karapace and Apicurio have no level for a subject without versions
         return str(found.compatibility_level)
 
-    def set_compatibility(self, level: str | None, subject: str | None = None) -> None:
+    def set_compatibility(self, level: str | None, subject: str = OMITTED) -> None:
+        path = self._config_path(selection("subject", subject))
         if level is not None:
-            self._request("PUT", *self._config_path(subject), body={"compatibility": checked_level(level)})
+            self._request("PUT", *path, body={"compatibility": checked_level(level)})
             return
         try:
-            self._request("DELETE", *self._config_path(subject), is_optional=True)
+            self._request("DELETE", *path, is_optional=True)
         except SchemaNotFoundError as error:  # with an error code of its own, it already has the default
             if error.error_code in NO_ENDPOINT:
                 raise

@@ -13,6 +13,7 @@ from contextlib import suppress
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog.client.handles import OMITTED
 from streamlog.client.schema_registry import RegisteredSchema
 from streamlog.errors.schemas import InvalidSchemaError, SchemaNotFoundError, SchemaRegistryError
 from streamlog.schemas import rules
@@ -187,7 +188,7 @@ class Request:
 
     def set_level(self, subject: str | None = None) -> dict[str, Any]:
         level = checked_level(self._body.get("compatibility", self._body.get("compatibilityLevel")))
-        self._registry.set_compatibility(level, subject)
+        self._registry.set_compatibility(level, OMITTED if subject is None else subject)
         return {"compatibility": level}
 
     def delete_level(self, subject: str | None = None) -> dict[str, Any]:

@@ -49,6 +49,7 @@ SHARED_CALLS = {
     "reset_offsets": lambda cluster, value: cluster.consumer_group("g").reset_offsets(topics=value),
     "alter_config": lambda cluster, value: cluster.alter_config({"log.retention.ms": 10**9}, broker=value),
     "delete_schema": lambda cluster, value: cluster.schemas.delete("s", value),
+    "set_compatibility": lambda cluster, value: cluster.schemas.set_compatibility("NONE", value),
 }
 CALLS = {
     **SHARED_CALLS,

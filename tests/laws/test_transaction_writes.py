@@ -11,6 +11,7 @@ from streamlog.errors import IllegalStateError
 from tests.laws.cells import cells
 from tests.laws.rivals import KEY, in_a_directory
 
+INSERT = "INSERT INTO t (key, value) VALUES (?, 1)"
 # The kind of topic, and a call that stores the value 1 in it.
 WRITES = {
     "write": ("topic", lambda cluster, topic: topic.write(1, key=KEY)),
@@ -18,11 +19,14 @@ WRITES = {
     "update": ("table", lambda cluster, table: table.update(KEY, lambda _: 1)),
     "append": ("store", lambda cluster, store: store.append(KEY, [1])),
     "append_many": ("store", lambda cluster, store: store.append_many({KEY: [1]})),
+    "insert": ("topic", lambda cluster, _: cluster.sql(INSERT, KEY)),
+    "insert_row": ("table", lambda cluster, _: cluster.sql(INSERT, KEY)),
     "schedule": (
         "topic",
         lambda cluster, topic: cluster.share_group("q", [topic]).schedule(topic, 1, delay="1d"),
     ),
 }
+ROW_WRITES = WRITES["row"], WRITES["insert_row"]
 
 
 def declare(cluster, kind):
@@ -65,7 +69,7 @@ def test_handler(cluster, write, advice):
 
     kind, call = write
     topic = declare(cluster, kind)
-    if write is WRITES["row"]:
+    if write in ROW_WRITES:
         process(cluster, handle)
     else:
         with pytest.raises(IllegalStateError, match=r"return the record.*exactly_once=False"):
@@ -108,9 +112,7 @@ def test_asyncio(write):
                     await call(cluster, topic)
             inputs = await cluster.declare_topic("inputs", value=int, partitions=2)
             await inputs.write(1)
-            with (
-                nullcontext() if write is WRITES["row"] else pytest.raises(IllegalStateError, match="handler")
-            ):
+            with nullcontext() if write in ROW_WRITES else pytest.raises(IllegalStateError, match="handler"):
                 await cluster.process(cluster.consumer_group("g", [inputs]), handle, stop_at_end=True)
             await call(cluster, topic)
 

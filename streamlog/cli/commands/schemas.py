@@ -195,7 +195,7 @@ def run_check(arguments: argparse.Namespace, terminal: Terminal) -> int:
 def run_compatibility(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with writing(arguments, create=True) as cluster:
         level = None if arguments.level.upper() == "DEFAULT" else arguments.level
-        cluster.schemas.set_compatibility(level, arguments.subject)
+        cluster.schemas.set_compatibility(level, arguments.subject or OMITTED)
         level = cluster.schemas.compatibility(arguments.subject)
     if terminal.json:
         terminal.document({"subject": arguments.subject, "compatibility": level})

@@ -15,6 +15,7 @@ from streamlog import pitfalls
 from streamlog.client.rows import Rows
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size, check_fits, explaining_sizes
+from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.errors import SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
@@ -75,6 +76,7 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     else:
         target = find_written(context, text, made, made.name)
         declared = declared_target(context, text, made, target.topic)
+    check_outside_transaction("INSERT", target.topic, is_row=target.kind == "TABLE")
     fitted = None
     if declared is not None:
         target = replace(target, target_class=declared.target_class(target))
