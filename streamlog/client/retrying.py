@@ -6,7 +6,7 @@ Source: Kafka's `default.api.timeout.ms`, which limits consumer calls that have 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from streamlog.errors import (
@@ -75,11 +75,20 @@ def retried(method: MethodT) -> MethodT:
 
 
 def through_failover(method: MethodT) -> MethodT:
-    """Decorate a property getter to wait briefly for a new leader, but not if no replica can lead."""
+    """Decorate a property getter to wait briefly for a new leader, but not if no replica can lead.
+
+    It waits longer for a leader that has crashed, which the controller replaces when its session expires.
+    """
 
     @wraps(method)
     def waiting(self: Any) -> Any:
-        return retry(self._backend, lambda: method(self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
+        backend = self._backend
+        if not backend.is_replicated:
+            return method(self)
+        briefly = partial(retry, backend, partial(method, self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
+        if backend.kind == "kafka":
+            return briefly()
+        return retry(backend, briefly, (NetworkError,), DEFAULT_TIMEOUT_MS)
 
     return cast(MethodT, waiting)
 

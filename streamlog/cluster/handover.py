@@ -33,7 +33,7 @@ def hand_over_high_watermarks(peers: Peers, leaving: Broker) -> None:
         replicas = [broker for broker in reachable if broker.id in image.replicas]
         if leaving in replicas and len(replicas) > 1:
             with suppress(StreamlogError):  # a store is corrupt, or its broker has just stopped
-                ends = {b: committed_end(b, (topic.name, number), image.log_id) for b in replicas}
+                ends = {b: _committed_end(b, (topic.name, number), image.log_id) for b in replicas}
                 highest = max(ends.values(), key=lambda end: end.end_offset)
                 for broker in replicas:
                     if ends[broker].end_offset < highest.end_offset:
@@ -44,7 +44,15 @@ def hand_over_high_watermarks(peers: Peers, leaving: Broker) -> None:
         broker.offer(request)
 
 
-def committed_end(broker: Broker, key: Key, log_id: int) -> EpochEnd:
+def note_high_watermarks(peers: Peers, broker: Broker) -> None:
+    """Keep the high watermarks of a broker that has gone down, whose store this process can no longer read."""
+    for topic, number, image in peers.image.partitions():
+        if broker.id in image.replicas and len(image.replicas) > 1:
+            end = _committed_end(broker, (topic.name, number), image.log_id)
+            peers.stopped_marks[image.log_id] = max(end, peers.stopped_marks.get(image.log_id, end))
+
+
+def _committed_end(broker: Broker, key: Key, log_id: int) -> EpochEnd:
     """Return a replica's high watermark with the leader epoch of the record before it, without loading it."""
     partition = broker.partitions.get(key)
     if partition is not None and partition.log_id == log_id:

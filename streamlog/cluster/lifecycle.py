@@ -27,7 +27,7 @@ from streamlog.broker.partitions.maintenance import RefreshTopic
 from streamlog.broker.replication.network import down
 from streamlog.broker.replication.replication import Replication
 from streamlog.broker.turns.pending import Tick
-from streamlog.cluster.handover import hand_over_high_watermarks
+from streamlog.cluster.handover import hand_over_high_watermarks, note_high_watermarks
 from streamlog.cluster.replica_logs import stored_end_offset
 from streamlog.cluster.store_recovery import open_stores, stamp_stopped
 from streamlog.core.cluster import broker_states
@@ -192,6 +192,7 @@ def _finish_leaving(cluster: BrokerCluster, broker_id: int) -> bool:
     stamp_stopped(cluster, [broker])
     with suppress(StreamlogError):  # the store has failed, or an interrupted call has closed it
         peers.stopped_ends[broker_id] = _stored_ends(cluster, broker) | peers.lost_tails.get(broker_id, {})
+        note_high_watermarks(peers, broker)
     cluster.close_environment(broker.environment)
     report = partial(_report_lost, cluster, broker)
     try:

@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.turns.turn import Pending
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.core.replica.leader_epochs import EpochEnd
 
 Key = tuple[str, int]
 
@@ -117,6 +118,8 @@ class Peers:
         """The stop or crash of each broker that has not been started since."""
         self.stopped_ends: dict[int, dict[int, int]] = {}
         """By broker and log id, the end offsets with which a broker last went down."""
+        self.stopped_marks: dict[int, EpochEnd] = {}
+        """By log id, the latest high watermark with which a broker went down. It is for readers in this process."""
         self.lost_tails: dict[int, dict[int, int]] = {}
         """By broker and log id, the offset to truncate to on restart, after `crash(lose_unsynced=True)`."""
 

@@ -120,6 +120,7 @@ class Membership:
         backend.ensure_offsets_topic()
         self._leaders_seen = -1
         self._not_before_ms = 0  # the earliest time to retry, for example when there is no coordinator
+        self._join_deadline_ms = 0  # 0 unless the lack of a coordinator is keeping this member from joining
         self.hosted: HostedGroup | None = None  # None until a coordinator has been found
         self._group_watch: Watch | None = None
         # A separate watcher for the group, so that iteration need not check partition notifications.
@@ -222,6 +223,8 @@ class Membership:
     def _take_steps(self) -> None:
         while self._step():
             pass
+        if self.phase is Phase.STABLE:
+            self._join_deadline_ms = 0
 
     def wake_with(self, waiter: Waiter) -> None:
         """Wake `waiter` whenever the group's state changes."""
@@ -274,7 +277,7 @@ class Membership:
         except StreamlogError as error:
             if not error.retriable:
                 raise
-            self._back_off()
+            self._await_coordinator(error)
             return False
         self._leaders_seen = version
         if hosted is not self.hosted:
@@ -283,6 +286,16 @@ class Membership:
             self.hosted = hosted
             self._group_watch = self._group_watcher.watch(hosted, self)
         return True
+
+    def _await_coordinator(self, error: BaseException) -> None:
+        """Retry later. With `stop_at_end`, raise `error` once the member has tried to join for the API timeout."""
+        self._back_off()
+        if self.config.stop_at_end and self.phase is not Phase.STABLE:
+            now_ms = self._backend.runtime.clock.monotonic_ms()
+            self._join_deadline_ms = self._join_deadline_ms or now_ms + self.config.default_api_timeout_ms
+            if now_ms >= self._join_deadline_ms:
+                self._join_deadline_ms = 0
+                raise error
 
     def _back_off(self) -> None:
         self._not_before_ms = self._backend.runtime.clock.monotonic_ms() + self.config.retry_backoff_ms
@@ -465,7 +478,7 @@ class Membership:
             self._lose(self.member_id or self._generated_id)  # keep the ID, so that a rejoin is fenced too
             raise error
         elif isinstance(error, COORDINATOR_MOVES):
-            self._back_off()
+            self._await_coordinator(error)
         elif not isinstance(error, RebalanceInProgressError) and not (
             isinstance(error, StreamlogError) and error.retriable
         ):

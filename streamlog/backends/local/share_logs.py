@@ -106,12 +106,16 @@ class ShareLogs:
         """Return the bounds as of the last `ranges`."""
         return [log.range for log in self.logs.values() if log.range is not None]
 
-    def _open(self, isolation_level: str) -> bool:
-        self.close()
+    def partitions(self) -> list[TopicPartition]:
+        """Return the partitions of the topics that exist."""
         images = filter(None, map(self._cluster.topics.get, self._topics))
-        wanted = [
+        return [
             TopicPartition(image.name, number) for image in images for number in range(len(image.partitions))
         ]
+
+    def _open(self, isolation_level: str) -> bool:
+        self.close()
+        wanted = self.partitions()
         for tp in [*wanted, self._state_partition]:
             try:
                 partition = self._cluster.partition(*tp)

@@ -17,6 +17,7 @@ from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.queues.backend import Delivery
 from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
+from streamlog.client.stalled_reads import StalledRead
 from streamlog.cluster.share_groups import call
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.share.share_events import (
@@ -74,6 +75,7 @@ class LocalShareMembership:
         self._member_id = f"{cluster.runtime.random.getrandbits(64):016x}"
         self._member = ShareMember(topics, cluster.incarnation, "streamlog")
         self._logs = ShareLogs(cluster, group_id, topics)
+        self._stall = StalledRead(cluster, config.default_api_timeout_ms)
         self._options: dict[str, str] | None = None
         self._sequence = self._fetches = self._ranges_until_ms = self._blocked_until_ms = 0
         self._unanswered: ShareFetch | None = None
@@ -114,6 +116,10 @@ class LocalShareMembership:
                 self._next_due_ms = reply.next_due_ms
                 is_finished = reply.is_finished and self._logs.is_complete and not delivery.jobs
                 self.at_end = self._config.stop_at_end and is_finished and self._reach_end(ranges)
+                if self._logs.is_complete or delivery.jobs or delivery.dead or outcomes:
+                    self._stall.on_progress()
+                elif self._config.stop_at_end:
+                    self._stall.on_idle(self._logs.partitions)
             if not self._unsent:
                 return delivery
             # Acknowledge the offsets without jobs. If there were only gaps, also fetch again.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from streamlog.broker.partitions.reading import view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
+from streamlog.client.stalled_reads import StalledRead
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import StreamlogTimeoutError
 
@@ -28,6 +29,7 @@ class EndOffsets:
         # Partitions that had not reached their end at the last check. With thousands of partitions, checking
         # them all for each record would take longer than reading.
         self._unfinished: list[AssignedPartition] = []
+        self._stall = StalledRead(engine.cluster, engine.config.default_api_timeout_ms)
 
     def set(self, assigned: AssignedPartition) -> None:
         """Set the end offset of a newly assigned partition."""
@@ -51,7 +53,18 @@ class EndOffsets:
             self._first.pop(tp, None)
 
     def are_reached(self) -> bool:
-        """Return whether every partition has been read to its end offset."""
+        """Return whether every partition has been read to its end offset.
+
+        Raises OffsetNotAvailableError or LeaderNotAvailableError if an outage has stalled the read for too long.
+        """
+        are_reached = self._are_reached()
+        if are_reached or not self._engine.is_drained:
+            self._stall.on_progress()
+        else:
+            self._stall.on_idle(lambda: [self._unfinished[-1].tp])
+        return are_reached
+
+    def _are_reached(self) -> bool:
         unfinished = self._unfinished
         partitions = self._engine.assigned
         while unfinished:

@@ -1,12 +1,11 @@
-"""Recover a partition's high watermark for a reader, after the process that was writing (the owner) died.
+"""Compute a partition's high watermark for a reader, if the stored one may be below acknowledged records.
 
 A leader stores a new high watermark with its next commit, or within
-`replica_high_watermark_checkpoint_interval_ms`. If the process is killed first, the stored value is lower
-than what was acknowledged. The next owner recovers it when its followers fetch. A reader compares the logs of
-the in-sync replicas instead, which are all in the same directory and no longer change.
+`replica_high_watermark_checkpoint_interval_ms`. If it crashes first, or its process is killed, the stored value
+stays behind, and its successor may never learn better. A reader compares the replicas' logs instead.
 
-Invariant: every batch below the result is identical on all in-sync replicas, and there are enough of those
-replicas. If the ISR is empty, it is identical on all eligible replicas. No later owner can therefore truncate it.
+Invariant: every batch below the result is identical on all replicas that can be elected, and on at least
+`min.insync.replicas` replicas. That includes every acknowledged batch, and no clean election can truncate it.
 
 Source: the log matching property (Raft, 5.3): logs that have a batch with the same offset and epoch are equal
 up to that batch.
@@ -15,7 +14,7 @@ up to that batch.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from streamlog.core.replica.leadership import effective_min_isr
@@ -30,6 +29,16 @@ if TYPE_CHECKING:
     from streamlog.storage.env_transactions import Snapshot
 
 
+def acknowledged_bound(image: PartitionImage, min_insync_replicas: int, end_of: Callable[[int], int]) -> int:
+    """Return the offset up to which enough replicas have records for them to have been acknowledged."""
+    ends = list(map(end_of, image.electable))
+    lacking = effective_min_isr(min_insync_replicas, len(image.replicas)) - len(ends)
+    if lacking > 0:
+        others = [end_of(broker_id) for broker_id in image.replicas if broker_id not in image.electable]
+        ends += sorted(others)[-lacking:]
+    return min(ends)
+
+
 def replicated_end(
     stores: Stores,
     snapshot: Snapshot,
@@ -38,21 +47,24 @@ def replicated_end(
     state: ReplicaState,
     min_insync_replicas: int,
     untrusted: Collection[int] = (),
+    unreadable: Collection[int] = (),
 ) -> int:
-    """Compute the high watermark from the stores. `snapshot` and `state` are those of `leader_id`."""
-    replicas = image.isr or image.electable  # without an ISR, the next leader is an eligible replica
-    if (
-        0 < len(image.isr) < effective_min_isr(min_insync_replicas, len(image.replicas))
-        or leader_id not in replicas
-    ):
+    """Compute the high watermark from the stores. `snapshot` and `state` are those of `leader_id`.
+
+    The `untrusted` replicas have lost records, and will not be elected. The `unreadable` ones confirm nothing.
+    """
+    if leader_id not in image.electable:
         return state.high_watermark
-    end_offset = state.log_end_offset
-    for broker_id in replicas:
-        if broker_id != leader_id and broker_id not in untrusted:
-            with stores.broker(broker_id).snapshot() as other:
-                end_offset = min(
-                    end_offset, _equal_up_to(snapshot, other, image.log_id, state.high_watermark)
-                )
+
+    def equal_end(broker_id: int) -> int:
+        if broker_id == leader_id or broker_id in untrusted:
+            return state.log_end_offset
+        if broker_id in unreadable:
+            return state.high_watermark
+        with stores.broker(broker_id).snapshot() as other:
+            return _equal_up_to(snapshot, other, image.log_id, state.high_watermark)
+
+    end_offset = min(state.log_end_offset, acknowledged_bound(image, min_insync_replicas, equal_end))
     if end_offset > state.high_watermark:
         # The owner syncs the copies just before it publishes the new high watermark, which may be later.
         sync_journal(os.path.dirname(snapshot.environment.location))

@@ -23,7 +23,7 @@ from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.config import TopicConfig
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.replica import ReplicaState
-from streamlog.errors import LeaderNotAvailableError
+from streamlog.errors import LeaderNotAvailableError, NetworkError
 from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.runtime import Lock, Runtime
 from streamlog.storage.env_transactions import Snapshot
@@ -221,7 +221,7 @@ class PollingWatcher(Watcher):
         watches = list(self._seen)
         try:
             views = self._cluster.views([watch.source for watch in watches])
-        except LeaderNotAvailableError:
+        except (LeaderNotAvailableError, NetworkError):
             views = [None] * len(watches)  # the consumer finds out which partitions must wait for a leader
         for watch, view in zip(watches, views, strict=True):
             if view is None or view != self._seen.get(watch):

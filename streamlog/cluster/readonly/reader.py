@@ -34,10 +34,11 @@ import msgspec
 
 from streamlog.broker.metrics.counters import RequestTimes
 from streamlog.broker.metrics.topic_meters import TopicMeters
-from streamlog.broker.partitions.partition import Partition, state_of
+from streamlog.broker.partitions.partition import Partition, load_epochs, state_of
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.broker.replication.network import down
 from streamlog.cluster.readonly.groups import StoredGroups
-from streamlog.cluster.readonly.high_watermark import replicated_end
+from streamlog.cluster.readonly.high_watermark import acknowledged_bound, replicated_end
 from streamlog.cluster.readonly.partitions import (
     POLL_MS_MAX,
     POLL_MS_MIN,
@@ -51,12 +52,14 @@ from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.config.cluster_config import own_options
 from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage, TopicImage
 from streamlog.core.replica.leadership import effective_min_isr
-from streamlog.core.replica.replica import ReplicaState
+from streamlog.core.replica.replica import ReplicaState, committed_up_to
 from streamlog.errors import (
     ClosedError,
     CorruptStoreError,
+    LeaderNotAvailableError,
     NotAStreamlogDirectoryError,
     NotLeaderOrFollowerError,
+    OffsetNotAvailableError,
     ReadOnlyError,
     UnknownTopicOrPartitionError,
 )
@@ -132,7 +135,10 @@ class ClusterReader:
         self._partitions: dict[int, ReaderPartition] = {}
         self._meters: dict[str, TopicMeters] = {}
         self._stores: Stores | None = None
-        self._marked: dict[int, tuple[ReplicaState, ReplicaState]] = {}
+        self._watermarks: dict[int, tuple[int, int]] = {}
+        """For each log ID, the newest known leader epoch and the highest high watermark that was seen in that epoch."""
+        self._distrusts_leaders = False
+        """Whether a leader has failed to store its high watermark in time, for example because it was paused."""
         self._has_unsaved_watermark = False
         """Whether a log was seen to extend past its stored high watermark while the owner was alive.
 
@@ -178,7 +184,9 @@ class ClusterReader:
         owner = self._find_owner()
         if owner is not None and not owner.closed:
             brokers = {broker.id: broker.environment for broker in owner.brokers}
-            return Stores(owner.metadata.environment, brokers, owner.incarnation)
+            stores = Stores(owner.metadata.environment, brokers, owner.incarnation)
+            stores.owner = owner
+            return stores
         for attempt in range(ATTEMPTS_MAX):
             try:
                 self.directory.refresh()
@@ -515,53 +523,59 @@ class ClusterReader:
         if all(view.high_watermark == view.log_end_offset for view in views):
             return known.setdefault(name, (image.topic_id, views))
         # A high watermark can advance without a commit, so these views are not kept.
-        ends = {number: view.log_end_offset for number, view in enumerate(views)}
-        return image.topic_id, self._settled_views(name, ends)
+        if self.directory.read_only:
+            self.wait_for_high_watermarks((name, number) for number in numbers)
+        return image.topic_id, [settled_view_of(self.partition(name, number)) for number in numbers]
 
     def wait_for_high_watermarks(self, partitions: Iterable[tuple[str, int]]) -> None:
-        """Wait until the stored high watermarks of some partitions include the records that are now committed."""
+        """Wait until the high watermarks of some partitions include the records that are now committed.
+
+        The owner stores them with a delay. If it takes too long, compare the replicas instead, and raise
+        OffsetNotAvailableError if that leaves open whether some records were acknowledged.
+        """
         # All ends are determined first, so that the waits for a busy topic's partitions do not add up.
-        ends: dict[str, dict[int, int]] = {}
-        for name, number in partitions:
-            with suppress(NotLeaderOrFollowerError):  # the topic has just been deleted
-                if (end := self._unsaved_high_watermark(name, number)) is not None:
-                    ends.setdefault(name, {})[number] = end
-        for name, topic_ends in ends.items():
-            with suppress(NotLeaderOrFollowerError):
-                self._settled_views(name, topic_ends)
-
-    def _unsaved_high_watermark(self, name: str, number: int) -> int | None:
-        """Return the offset that a partition's stored high watermark is about to reach, or None if it will stay.
-
-        That is the end of the records that the whole ISR has. Later ones may remain uncommitted for a long time.
-        """
-        view = settled_view_of(self.partition(name, number))
-        if view.high_watermark == view.log_end_offset:
-            return None
-        image = self.topic(name).partition(number)
-        isr_min = effective_min_isr(self.topic_config(name).min_insync_replicas, len(image.replicas))
-        if image.leader < 0 or len(image.isr) < isr_min:
-            return None
-        ends = self.replica_end_offsets(name, number)
-        return min(ends.get(broker_id, 0) for broker_id in image.isr)
-
-    def _settled_views(self, name: str, ends: Mapping[int, int]) -> list[ReplicaState]:
-        """Return the offsets of some partitions of a topic, once their high watermarks have reached `ends`.
-
-        The owner stores high watermarks with a delay. A read-only cluster therefore waits for a limited
-        time, as long as the owner is alive. If the high watermarks cannot be expected to reach `ends`,
-        the offsets are returned as they are.
-        """
+        ends = {tp: end for tp in partitions if (end := self._unsaved_high_watermark(*tp)) is not None}
         clock = self.runtime.clock
         interval_ms = self.config.replica_high_watermark_checkpoint_interval_ms
         deadline_ms = clock.monotonic_ms() + interval_ms + WATERMARK_GRACE_MS
-        while True:
-            can_advance = self.directory.read_only and self.owner_incarnation() is not None
-            views = [settled_view_of(self.partition(name, number)) for number in ends]
-            is_behind = any(view.high_watermark < end for view, end in zip(views, ends.values(), strict=True))
-            if not (is_behind and can_advance and clock.monotonic_ms() < deadline_ms):
-                return views
-            self.runtime.waiter().wait(POLL_MS_MAX)
+        for (name, number), end in ends.items():
+            with suppress(NotLeaderOrFollowerError):  # the topic has just been deleted
+                while self._is_behind(name, number, end) and self.owner_incarnation() is not None:
+                    if clock.monotonic_ms() >= deadline_ms:
+                        self._distrusts_leaders = True
+                        self._check_overdue(name, number, end)
+                        break
+                    self.runtime.waiter().wait(POLL_MS_MAX)
+
+    def _is_behind(self, name: str, number: int, end: int) -> bool:
+        return settled_view_of(self.partition(name, number)).high_watermark < end
+
+    def _unsaved_high_watermark(self, name: str, number: int) -> int | None:
+        """Return the offset that a partition's stored high watermark may be about to reach, or None if it will stay.
+
+        That is the end of the records that enough replicas have. Later ones may remain uncommitted for a long time.
+        """
+        view = self.partition(name, number).view
+        if view is None or view.high_watermark == view.log_end_offset:
+            return None
+        image = self.topic(name).partition(number)
+        if image.leader < 0:
+            return None
+        ends = self.replica_end_offsets(name, number)
+        minimum = self.topic_config(name).min_insync_replicas
+        return acknowledged_bound(image, minimum, lambda broker_id: ends.get(broker_id, 0))
+
+    def _check_overdue(self, name: str, number: int, end: int) -> None:
+        end = min(end, self._unsaved_high_watermark(name, number) or 0)  # a new leader may lack some records
+        image = self.topic(name).partition(number)
+        minimum = effective_min_isr(self.topic_config(name).min_insync_replicas, len(image.replicas))
+        if len(image.isr) >= minimum and self._is_behind(name, number, end):  # otherwise it stands still
+            raise OffsetNotAvailableError(
+                f"broker {image.leader} has not stored the high watermark of {name}-{number}: it is paused, or "
+                "cannot reach its followers",
+                topic=name,
+                partition=number,
+            )
 
     def _leader_id(self, stores: Stores, image: ClusterImage, partition: Partition) -> int:
         """Return the ID of the broker from whose store to read a partition.
@@ -579,6 +593,17 @@ class ClusterReader:
         This is the leader, or another in-sync replica if the leader's store is faulty or stale.
         """
         leader_id = broker_of(image)
+        if stores.is_closed(leader_id):
+            running = [broker_id for broker_id in image.isr if not stores.is_closed(broker_id)]
+            if image.leader >= 0 and not (running and self.directory.read_only):
+                raise down(leader_id)  # the controller has not noticed it yet
+            if not running:
+                raise LeaderNotAvailableError(
+                    f"{partition.name} has no leader: start one of the brokers {image.electable}",
+                    topic=partition.topic,
+                    partition=partition.number,
+                )
+            leader_id = running[0]
         audit = stores.audit(self.directory)
         if not audit.faults and not audit.lagging:
             return leader_id
@@ -625,23 +650,40 @@ class ClusterReader:
         image: PartitionImage,
         state: ReplicaState,
     ) -> ReplicaState:
-        """Return `state`, with a recomputed high watermark if the owner died before storing its own.
+        """Return `state`, with a recomputed high watermark unless its leader can be expected to store one soon."""
+        state = self._with_known_watermark(image, state)
+        epochs = load_epochs(snapshot, image.log_id, state)
+        if stores.owner is not None and (end := stores.owner.peers.stopped_marks.get(image.log_id)):
+            state = committed_up_to(state, epochs, end)
+        limit = state.log_end_offset
+        if self.owner_incarnation() is not None:
+            self._has_unsaved_watermark = True  # the owner will either store it or die first
+            is_trusted = image.leader == partition.leader_id and not self._distrusts_leaders
+            # A follower may join the ISR, and be elected, with only the records before the leader's epoch.
+            if is_trusted or (image.leader >= 0 and len(image.isr) < len(image.replicas)):
+                limit = epochs.entered(image.leader_epoch, limit).latest_start_offset
+        if limit <= state.high_watermark:
+            return state
+        now = self._refresh(stores)  # options may have changed since the partition was looked up
+        enough = self._topic_config_in(now, now.topic(partition.topic)).min_insync_replicas
+        untrusted = set(image.electable).difference(stores.audit(self.directory).good_replicas(image))
+        closed = {*filter(stores.is_closed, image.replicas)}
+        unreadable = closed if stores.borrowed else {*image.replicas} - {*image.electable, *stores.brokers}
+        limited = msgspec.structs.replace(state, log_end_offset=limit)
+        mark = replicated_end(
+            stores, snapshot, image, partition.leader_id, limited, enough, untrusted, unreadable
+        )
+        self._note_watermark(image.log_id, image.leader_epoch, mark)
+        return self._with_known_watermark(image, state)
 
-        The high watermark is then computed from the replicas' logs. While the owner is alive, return
-        `state` unchanged.
-        """
-        stored, marked = self._marked.get(image.log_id, (None, state))
-        if stored != state:
-            if self.owner_incarnation() is not None:
-                self._has_unsaved_watermark = True  # the owner will either store it or die first
-                return state
-            now = self._refresh(stores)  # options may have changed since the partition was looked up
-            enough = self._topic_config_in(now, now.topic(partition.topic)).min_insync_replicas
-            untrusted = set(image.electable).difference(stores.audit(self.directory).good_replicas(image))
-            mark = replicated_end(stores, snapshot, image, partition.leader_id, state, enough, untrusted)
-            marked = msgspec.structs.replace(state, high_watermark=mark)
-            self._marked[image.log_id] = state, marked
-        return marked
+    def _note_watermark(self, log_id: int, epoch: int, mark: int) -> None:
+        self._watermarks[log_id] = max(self._watermarks.get(log_id, (-1, -1)), (epoch, mark))
+
+    def _with_known_watermark(self, image: PartitionImage, state: ReplicaState) -> ReplicaState:
+        epoch, mark = self._watermarks.get(image.log_id, (-1, -1))
+        if epoch == image.leader_epoch and mark > state.high_watermark:
+            return msgspec.structs.replace(state, high_watermark=min(mark, state.log_end_offset))
+        return state
 
     def dump(self, topic: str, number: int, start_offset: int, end_offset: int | None) -> Iterator[Dumped]:
         """Yield a partition's batches that end in [start_offset, end_offset), including corrupt ones."""

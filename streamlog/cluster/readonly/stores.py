@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from streamlog.broker.controller.metadata import METADATA_LOG_ID, fold_image
 from streamlog.broker.controller.store_audit import (
@@ -29,6 +30,9 @@ from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.filesystem import can_register_reader
 from streamlog.storage.permissions import give_away
 
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+
 
 class Stores:
     """The environments of a directory, either opened read-only or borrowed from the owner."""
@@ -42,6 +46,7 @@ class Stores:
         "is_protected",
         "metadata",
         "opened_commit",
+        "owner",
         "unopened",
     )
 
@@ -58,6 +63,7 @@ class Stores:
         self.incarnation = incarnation  # the owner's incarnation id, if the owner is in this process
         self.is_protected = is_protected  # whether readers can register in LMDB's lock file
         self.unopened: dict[int, Fault] = {}  # the stores that exist but cannot be opened
+        self.owner: BrokerCluster | None = None  # set if the environments are borrowed
         self.opened_commit = -1  # the metadata store's commit id, read before opening the other stores
         self._marks: tuple[int, ...] = ()
         self._audit = Audit() if self.borrowed else None  # an owner audits each store that it opens
@@ -68,6 +74,11 @@ class Stores:
             # The owner may have created the store later. ClosedError makes the reader reopen the stores.
             raise ClosedError(f"the store of broker {broker_id} is not open")
         return environment
+
+    def is_closed(self, broker_id: int) -> bool:
+        """Return whether a store is unreadable, because its broker belongs to this process and is down."""
+        owner = self.owner
+        return owner is not None and all(broker.id != broker_id for broker in owner.brokers)
 
     def audit(self, directory: ClusterDirectory) -> Audit:
         """Return the result of auditing the stores.

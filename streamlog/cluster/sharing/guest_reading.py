@@ -23,7 +23,7 @@ from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.partitions import ReaderPartition
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.core.replica.leadership import Leadership
-from streamlog.errors import ClosedError, LeaderNotAvailableError, NotLeaderOrFollowerError
+from streamlog.errors import ClosedError, LeaderNotAvailableError, NetworkError, NotLeaderOrFollowerError
 from streamlog.metrics import Meter
 
 if TYPE_CHECKING:
@@ -73,8 +73,6 @@ class GuestReader(ClusterReader):
         super().__init__(stores.directory.location, config, lambda: None, runtime.lock(), runtime)
         self.directory.read_only = False
         self._shared = stores
-        self._watermarks: dict[int, tuple[int, int]] = {}
-        """For each log ID, the newest known leader epoch and the highest high watermark that was seen in that epoch."""
 
     @property
     def has_replicas(self) -> bool:
@@ -94,7 +92,7 @@ class GuestReader(ClusterReader):
             return self._shared.with_stores(action)
         except ClosedError as error:
             self.check_usable()
-            raise LeaderNotAvailableError(f"a broker in this process is down: {error}") from error
+            raise NetworkError(f"a broker in this process is down: {error}") from error
 
     def owner_here(self) -> BrokerCluster:
         return self._shared.owner_here()
@@ -117,13 +115,15 @@ class GuestReader(ClusterReader):
         if partition.state.leader_epoch < image.partition(number).leader_epoch:
             self.drop_partition(partition)
             return super().partition(topic, number)
+        if self.has_replicas:  # raises if the leader is a broker of this process, and is down
+            self.with_stores(lambda stores: self._good_replica(stores, partition, image.partitions[number]))
         return partition
 
     def any_replica(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition for a consumer to watch. If its leader is down, return an unreadable placeholder."""
         try:
             return self.partition(topic, number)
-        except LeaderNotAvailableError:
+        except (LeaderNotAvailableError, NetworkError):
             image = self.topic(topic)
             return _LeaderlessPartition(
                 self, image, number, self.topic_config(topic), self.topic_meters(topic)
@@ -173,9 +173,6 @@ class GuestReader(ClusterReader):
         for log_id, epoch, mark in self._ask_watermarks(degraded) if degraded else ():
             self._note_watermark(log_id, epoch, mark)
 
-    def _note_watermark(self, log_id: int, epoch: int, mark: int) -> None:
-        self._watermarks[log_id] = max(self._watermarks.get(log_id, (-1, -1)), (epoch, mark))
-
     def _with_recovered_watermark(
         self,
         stores: Stores,
@@ -184,9 +181,7 @@ class GuestReader(ClusterReader):
         image: PartitionImage,
         state: ReplicaState,
     ) -> ReplicaState:
-        epoch, mark = self._watermarks.get(image.log_id, (-1, -1))
-        if epoch == image.leader_epoch and mark > state.high_watermark:
-            state = msgspec.structs.replace(state, high_watermark=min(mark, state.log_end_offset))
+        state = self._with_known_watermark(image, state)
         good = stores.audit(self.directory).good_replicas(image)
         is_healthy = len(good) == len(image.isr) == len(image.replicas)
         if state.high_watermark < state.log_end_offset and is_healthy:

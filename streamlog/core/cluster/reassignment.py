@@ -92,13 +92,13 @@ def raise_internal_factors(
 ) -> list[MetadataRecord]:
     """Raise the replication factor of internal topics to at most three, adding replicas on `brokers`.
 
-    Partitions that are being reassigned are skipped.
+    Partitions that are being moved off a broker are skipped.
     """
     changes = ChangedPartitions()
     ordered = sorted(brokers)
     for topic, number, partition in image.partitions():
         lacking = min(INTERNAL_FACTOR_MAX, len(ordered)) - len(partition.replicas)
-        if topic.name not in names or partition.is_reassigning or lacking <= 0:
+        if topic.name not in names or partition.removing or lacking <= 0:
             continue
         others = without(ordered, partition.replicas)
         rotated = [others[(number + step) % len(others)] for step in range(len(others))]
@@ -108,7 +108,7 @@ def raise_internal_factors(
             image.is_active,
             min_isr=rules.min_isr(topic),
             replicas=(*partition.replicas, *chosen),
-            adding=chosen,
+            adding=(*partition.adding, *chosen),
         )
         changes.add(topic, number, after)
     return changes.records()

@@ -7,8 +7,10 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.active_runs import ActiveRun
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.internals import runs_of
+from streamlog.client.stalled_reads import StalledRead
 from streamlog.errors import (
     CommitFailedError,
     IllegalStateError,
@@ -76,11 +78,13 @@ def _run_until_stopped(engine: Engine) -> None:
 def _run_to_end(engine: Engine) -> None:
     ends, program = engine.ends(), engine.program
     engine.expect_no_more_input()
-    finish = _Finish(engine, ends)
+    finish, stall = _Finish(engine, ends), StalledRead(backend_of(engine.cluster))
     while not engine.stopping:
         if step(engine, 0.0):
+            stall.on_progress()
             finish.limit_input()
             continue
+        stall.on_idle(lambda: engine.reader.unread(ends))
         if ends and engine.is_caught_up(ends):
             # The others' last commits can advance a watermark here, which takes another batch.
             # That step can also receive partitions, whose records have not been fetched yet.

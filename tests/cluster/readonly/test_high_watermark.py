@@ -138,12 +138,12 @@ def test_records_on_all_in_sync_replicas_count_as_replicated(stores: dict[int, E
     assert told(stores, 3, 1, min_insync_replicas=5) == 2, "more than there are replicas is all of them"
 
 
-def test_high_watermark_does_not_advance_with_a_small_isr_or_a_leader_outside_it(
+def test_high_watermark_needs_the_minimum_of_copies_and_a_leader_in_the_isr(
     stores: dict[int, Environment],
 ) -> None:
-    for environment in stores.values():
-        fill(environment, *ABC)
-    assert told(stores, 3, 1, isr=(0, 1), min_insync_replicas=3) == 1
+    for broker_id, environment in stores.items():
+        fill(environment, *ABC[: 2 if broker_id == 2 else 3])
+    assert told(stores, 3, 1, isr=(0, 1), min_insync_replicas=3) == 2
     assert told(stores, 3, 1, isr=(1, 2)) == 1, "who leads without being in sync may be cut"
 
 
