@@ -34,20 +34,22 @@ DIFFERENT = {
 KILLED = """
 import os, sys
 from streamlog.backends.local.admin import brokers_of
-from streamlog.sql.persistent.upgrade.steps import upgraded
+from streamlog.sql.persistent.upgrade import steps
 from tests.promises.archives import open_after
 from tests.promises.query_rules import register_function
 from tests.support.commits import FailingCommit
 
 commits = int(sys.argv[1])
 os.chdir(sys.argv[2])
+if not commits:  # Other threads commit too, so no number is sure to fall between the state and the entry.
+    commits, steps._stored = 10**6, lambda *_: os._exit(9)
 
 class Counted(FailingCommit):
     def commit(self):
         global commits
         self.inner_commit()
         commits -= 1
-        if commits < 0:
+        if not commits:
             os._exit(9)
 
 with open_after(0, sync="off") as cluster:
@@ -55,7 +57,7 @@ with open_after(0, sync="off") as cluster:
     environment = brokers_of(cluster).broker.environment
     begin = environment._begin_write
     environment._begin_write = lambda *given: Counted(begin(*given), True)
-    upgraded(cluster.sql._context, cluster.sql._context.catalogue.find(sys.argv[3]))
+    steps.upgraded(cluster.sql._context, cluster.sql._context.catalogue.find(sys.argv[3]))
     environment._begin_write = begin
 """
 

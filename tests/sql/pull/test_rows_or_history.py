@@ -90,6 +90,6 @@ def test_lag_by_the_key_of_a_polled_table(cluster, tmp_path, form):
                 worker.run(stop_at_end=True)
     text = f"SELECT LAG(changed) OVER (PARTITION BY id ORDER BY changed) FROM {form}"
     rows = cluster.sql(text.format("tickets"))
-    assert list(rows) == [(None,)] and "write FROM TOPIC 'tickets'" in rows.warnings[0].message
+    assert (list(rows), rows.warnings) == ([(None,)], ())
     rows = cluster.sql(text.format("TOPIC 'tickets'"))
     assert (list(rows), rows.warnings) == ([(None,), (1,)], ())
