@@ -113,7 +113,7 @@ class Broker(RequestHandler):
     @property
     def image(self) -> ClusterImage:
         """The metadata that this broker knows, which is out of date if it is cut off from the controller."""
-        return self.metadata.image if self.replication is None else self.replication.peers.image_of(self.id)
+        return self.metadata.image if self.replication is None else self.replication.peers.image_of(self)
 
     @property
     def is_isolated(self) -> bool:

@@ -96,8 +96,8 @@ class Peers:
         self.last_fault_ms = self._clock.monotonic_ms()
         """The last time at which a broker was paused or crashed unnoticed, or the network was changed."""
         self.unnoticed_crashes = UnnoticedCrashes(cluster.metadata)
-        self._last_seen: dict[int, ClusterImage] = {}
-        """The image of each running broker that is cut off from the metadata log."""
+        self._last_seen: dict[Broker, ClusterImage] = {}
+        """The image of each broker that is cut off from the metadata log. A restarted one must not inherit it."""
         self.retries = Retries(cluster.runtime)
         self._next_rebalance_ms = 0
         self._note: Callable[[str], None] | None = getattr(cluster.runtime, "note", None)
@@ -130,14 +130,14 @@ class Peers:
     def image(self) -> ClusterImage:
         return self._cluster.metadata.image
 
-    def image_of(self, broker_id: int) -> ClusterImage:
+    def image_of(self, broker: Broker) -> ClusterImage:
         """Return the metadata that a broker knows, which is out of date if it is cut off from the controller."""
-        return self._last_seen.get(broker_id) or self._cluster.metadata.image
+        return self._last_seen.get(broker) or self._cluster.metadata.image
 
     def update_images(self) -> None:
         """Freeze the image of each broker that has been cut off, and drop those of the brokers that are not."""
         self._last_seen = {
-            broker.id: self._last_seen.get(broker.id) or self._cluster.metadata.copy_image()[1]
+            broker: self._last_seen.get(broker) or self._cluster.metadata.copy_image()[1]
             for broker in self.brokers()
             if not self.can_reach_metadata(broker.id)
         }
@@ -193,7 +193,6 @@ class Peers:
     def left(self, broker: Broker) -> list[Callable[[], object]]:
         """Record that a broker has stopped. Return functions that join its threads. Safe to repeat."""
         self._running.pop(broker.id, None)
-        self._last_seen.pop(broker.id, None)
         self.clear_fetcher_cache()
         return self._stop_threads(broker.id)
 

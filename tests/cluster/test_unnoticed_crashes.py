@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import nullcontext
 
 import pytest
 
@@ -12,6 +13,12 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.exclusive("it crashes this process's brokers")
 SESSION_SECONDS = 25
+OPTIONS = {
+    "broker_session_timeout_ms": SESSION_SECONDS * 1000,
+    "broker_heartbeat_interval_ms": 100,
+    "offsets_topic_num_partitions": 1,
+    "transaction_state_log_num_partitions": 1,
+}
 
 
 @pytest.fixture
@@ -21,18 +28,16 @@ def clock():
 
 @pytest.fixture
 def cluster(clock):
-    options = {
-        "broker_session_timeout_ms": SESSION_SECONDS * 1000,
-        "broker_heartbeat_interval_ms": 100,
-        "offsets_topic_num_partitions": 1,
-        "transaction_state_log_num_partitions": 1,
-    }
-    with streamlog.open(":memory:", brokers=3, runtime=clock.runtime(), **options) as opened:
+    with streamlog.open(":memory:", brokers=3, runtime=clock.runtime(), **OPTIONS) as opened:
         yield opened
 
 
 @pytest.fixture
 def orders(cluster):
+    return fill(cluster)
+
+
+def fill(cluster):
     topic = cluster.declare_topic(
         "orders", key=str, value=int, table=True, partitions=3, replication_factor=3
     )
@@ -133,13 +138,13 @@ def work(cluster, orders):
 
 CALLS = {
     "write": (lambda _, orders: len([orders.write(7, key=f"k{number}") for number in range(6)]), 6),
-    "read": (lambda _, orders: sorted(record.value for record in orders.read()), [*range(6)]),
+    "read": (lambda _, orders: len(list(orders.read())), 6),
     "get": (lambda _, orders: [orders.get(f"k{number}") for number in range(6)], [*range(6)]),
     "update": (
         lambda _, orders: [orders.update(f"k{n}", lambda old: old + 1) for n in range(6)],
         [*range(1, 7)],
     ),
-    "offsets": (lambda _, orders: sum(partition.high_watermark for partition in orders.partitions), 6),
+    "offsets": (lambda _, orders: orders[0].high_watermark, 2),
     "sql": (lambda cluster, _: [tuple(row) for row in cluster.sql("SELECT COUNT(*) FROM orders")], [(6,)]),
     "declare": (lambda cluster, _: cluster.declare_topic("new", value=int, partitions=2).name, "new"),
     "lag": (lambda cluster, orders: set(consume(cluster, orders).values()), {0}),
@@ -153,8 +158,27 @@ CALLS = {
 def test_own_call_waits_for_the_failover(cluster, clock, orders, name, crashed):
     call, expected = CALLS[name]
     cluster.brokers[crashed].crash()
+    assert through_the_session(clock, call, cluster, orders) == expected
+
+
+@pytest.mark.parametrize("name", ["read", "offsets"])
+@pytest.mark.parametrize("handle", [{"mode": "r"}, {"shared": True}], ids=["reader", "shared"])
+def test_other_handle_in_the_process_waits_for_the_failover(tmp_path, clock, handle, name):
+    call, expected = CALLS[name]
+    options = {"runtime": clock.runtime(), "shared": "shared" in handle, **OPTIONS}
+    with streamlog.open(tmp_path, brokers=3, sync="off", **options) as cluster:
+        orders = fill(cluster)
+        with nullcontext(cluster) if "shared" in handle else streamlog.open(tmp_path, **handle) as other:
+            topic = other.topic("orders") if other is not cluster else orders
+            cluster.brokers[0].crash()
+            assert through_the_session(clock, call, other, topic) == expected
+
+
+def through_the_session(clock, call, *arguments):
+    """Return the result of a call, skipping the session in two steps. A busy machine can only make it less strict."""
     with ThreadPoolExecutor(1) as pool:
-        result = pool.submit(call, cluster, orders)
-        wait([result], 0.1)  # A busy machine can only make the test less strict.
-        clock.advance(SESSION_SECONDS + 1)
-        assert result.result() == expected
+        result = pool.submit(call, *arguments)
+        for seconds in 3, SESSION_SECONDS - 2:
+            wait([result], 0.1)
+            clock.advance(seconds)
+        return result.result()

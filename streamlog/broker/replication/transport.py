@@ -53,7 +53,7 @@ class Transport(Protocol):
     def image(self) -> ClusterImage:
         """The current cluster metadata."""
 
-    def image_of(self, broker_id: int) -> ClusterImage:
+    def image_of(self, broker: Broker) -> ClusterImage:
         """Return the metadata that a broker knows."""
 
     def trace(self, text: str) -> None:

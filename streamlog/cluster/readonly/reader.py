@@ -368,7 +368,8 @@ class ClusterReader:
         return self._topic_config_in(self.image(), self.topic(name))
 
     def _topic_config_in(self, image: ClusterImage, topic: TopicImage) -> TopicConfig:
-        return TopicConfig.with_overrides(topic.config, self.config_in(image))
+        config = self.config_in(image)
+        return TopicConfig.with_overrides(topic.overrides(config), config)
 
     def topic_options(self, name: str) -> dict[str, str]:
         return self.topic_config(name).dotted()
