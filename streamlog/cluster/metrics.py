@@ -232,6 +232,7 @@ def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Rea
     from streamlog.core.group.lag import partition_lag, partitions_read
 
     topics = dict(cluster.topics)
+    stopped_marks = cluster.peers.stopped_marks if cluster.is_replicated else {}
     with _snapshots(cluster) as snapshots:
         for group in groups:
             committed = group.machine.all_committed()
@@ -245,6 +246,10 @@ def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Rea
                     continue
                 state = _log_state(*host, tp, image)
                 start, end = (0, 0) if state is None else (state.log_start_offset, state.high_watermark)
+                if state is not None and (mark := stopped_marks.get(image.log_id)):
+                    # The running replicas may not know it yet. After an unclean election, the leader has less.
+                    is_led = host[0].id == image.leader
+                    end = max(end, min(mark.end_offset, state.log_end_offset) if is_led else mark.end_offset)
                 lag, missed = partition_lag(
                     committed[tp].offset if tp in committed else None, start, end, tp.topic in read
                 )

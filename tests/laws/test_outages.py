@@ -241,6 +241,16 @@ def test_call_outlasts_the_session_of_a_lost_broker(tmp_path, call, process, out
         assert function(cluster, stock, []) == expected
 
 
+@pytest.mark.parametrize("outage", ["crash 0, crash 1", "crash 1, crash 0"])
+def test_lag_metric_does_not_go_backward(tmp_path, outage):
+    with clusters(tmp_path, "owner", Simulation(seed=1)) as (owner, _):
+        group = owner.consumer_group("audit", [fill(owner, owner)])
+        cause(owner, outage)
+        assert group.offsets()  # the new coordinator has loaded it
+        lags = [value["lag"] for name, value in owner.metrics().items() if "ConsumerLag,group=audit" in name]
+        assert sum(lags) == len(ROWS)
+
+
 def test_high_watermarks_are_handed_over_for_partitions_that_are_not_loaded(tmp_path):
     with clusters(tmp_path, "owner", Simulation(seed=1)) as (owner, _):
         fill(owner, owner)

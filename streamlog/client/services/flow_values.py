@@ -53,7 +53,7 @@ def current_values(cluster: ClusterClients, subject: bytes | None = None) -> Val
     except IndexError:
         earlier = None
     try:
-        copy = retry(
+        copy: _Copy = retry(
             backend_of(cluster), lambda: _updated(cluster, earlier), FAILING_OVER, DEFAULT_TIMEOUT_MS
         )
     except LeaderNotAvailableError as error:
