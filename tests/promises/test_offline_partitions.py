@@ -2,6 +2,8 @@
 
 import pytest
 
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.core.cluster.reassignment import FLOW_OPTIONS
 from tests.promises.archives import archives, extract, open_after
 from tests.promises.offline_partitions import TOPICS
 
@@ -17,3 +19,4 @@ def test_partitions_accept_writes_again(archive, is_enabled, tmp_path, monkeypat
             for partition in range(2):
                 topic.write(2, partition=partition)
             assert sorted(record.value for record in topic.read()) == [0, 1, 2, 2]
+        assert FLOW_OPTIONS.items() <= cluster.topic(FLOW_TOPIC).config_overrides.items()
