@@ -169,9 +169,9 @@ def test_batch_with_more_keys_than_the_map_holds_is_still_cleaned(owned: OwnedLo
 
 def test_long_key_digest_cannot_collide_with_a_short_key() -> None:
     long_key = b"k" * 1000
-    (digest,) = cleaner._fingerprints([long_key])
+    (digest,) = cleaner._shortened([long_key])
     assert digest is not None and len(digest) == 17
-    again, short, other, empty, none = cleaner._fingerprints([digest, digest[:16], b"k" * 999, b"", None])
+    again, short, other, empty, none = cleaner._shortened([digest, digest[:16], b"k" * 999, b"", None])
     assert again != digest  # 17-byte keys are hashed too
     assert (short, empty, none) == (digest[:16], b"", None) and other != digest
 

@@ -63,7 +63,8 @@ def current_values(cluster: ClusterClients, subject: bytes | None = None) -> Val
         if outages is None or not known:
             raise
         outages.append(error)
-        return max(known, key=lambda copy: copy.end_offset).select(subject)
+        newest: _Copy = max(known, key=lambda copy: copy.end_offset)
+        return newest.select(subject)
     values = copy.select(subject)
     idle.append(copy)
     return values

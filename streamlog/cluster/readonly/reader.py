@@ -585,10 +585,10 @@ class ClusterReader:
         """
         topic = image.topics.get(partition.topic)
         if topic is not None and topic.topic_id == partition.topic_id:
-            partition.leader_id = self._good_replica(stores, partition, topic.partitions[partition.number])
+            partition.leader_id = self.good_replica(stores, partition, topic.partitions[partition.number])
         return partition.leader_id
 
-    def _good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
+    def good_replica(self, stores: Stores, partition: Partition, image: PartitionImage) -> int:
         """Return the broker ID of a partition's replica that is safe to read.
 
         This is the leader, or another in-sync replica if the leader's store is faulty or stale.
@@ -652,7 +652,7 @@ class ClusterReader:
         state: ReplicaState,
     ) -> ReplicaState:
         """Return `state`, with a recomputed high watermark unless its leader can be expected to store one soon."""
-        state = self._with_known_watermark(image, state)
+        state = self.with_known_watermark(image, state)
         epochs = load_epochs(snapshot, image.log_id, state)
         if stores.owner is not None and (end := stores.owner.peers.stopped_marks.get(image.log_id)):
             state = committed_up_to(state, epochs, end)
@@ -674,13 +674,13 @@ class ClusterReader:
         mark = replicated_end(
             stores, snapshot, image, partition.leader_id, limited, enough, untrusted, unreadable
         )
-        self._note_watermark(image.log_id, image.leader_epoch, mark)
-        return self._with_known_watermark(image, state)
+        self.note_watermark(image.log_id, image.leader_epoch, mark)
+        return self.with_known_watermark(image, state)
 
-    def _note_watermark(self, log_id: int, epoch: int, mark: int) -> None:
+    def note_watermark(self, log_id: int, epoch: int, mark: int) -> None:
         self._watermarks[log_id] = max(self._watermarks.get(log_id, (-1, -1)), (epoch, mark))
 
-    def _with_known_watermark(self, image: PartitionImage, state: ReplicaState) -> ReplicaState:
+    def with_known_watermark(self, image: PartitionImage, state: ReplicaState) -> ReplicaState:
         epoch, mark = self._watermarks.get(image.log_id, (-1, -1))
         if epoch == image.leader_epoch and mark > state.high_watermark:
             return msgspec.structs.replace(state, high_watermark=min(mark, state.log_end_offset))

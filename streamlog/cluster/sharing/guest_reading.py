@@ -116,7 +116,7 @@ class GuestReader(ClusterReader):
             self.drop_partition(partition)
             return super().partition(topic, number)
         if self.has_replicas:  # raises if the leader is a broker of this process, and is down
-            self.with_stores(lambda stores: self._good_replica(stores, partition, image.partitions[number]))
+            self.with_stores(lambda stores: self.good_replica(stores, partition, image.partitions[number]))
         return partition
 
     def any_replica(self, topic: str, number: int) -> ReaderPartition:
@@ -171,7 +171,7 @@ class GuestReader(ClusterReader):
                     degraded.append((partition.topic, partition.number))
                     partition.leadership = _leadership(partition, image)
         for log_id, epoch, mark in self._ask_watermarks(degraded) if degraded else ():
-            self._note_watermark(log_id, epoch, mark)
+            self.note_watermark(log_id, epoch, mark)
 
     def _with_recovered_watermark(
         self,
@@ -181,12 +181,12 @@ class GuestReader(ClusterReader):
         image: PartitionImage,
         state: ReplicaState,
     ) -> ReplicaState:
-        state = self._with_known_watermark(image, state)
+        state = self.with_known_watermark(image, state)
         good = stores.audit(self.directory).good_replicas(image)
         is_healthy = len(good) == len(image.isr) == len(image.replicas)
         if state.high_watermark < state.log_end_offset and is_healthy:
             mark = replicated_end(stores, snapshot, image, partition.leader_id, state, 1)
-            self._note_watermark(image.log_id, image.leader_epoch, mark)
+            self.note_watermark(image.log_id, image.leader_epoch, mark)
             state = msgspec.structs.replace(state, high_watermark=mark)
         return state
 

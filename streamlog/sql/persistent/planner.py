@@ -34,6 +34,7 @@ from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
+from streamlog.sql.persistent.catalogue.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -44,7 +45,6 @@ from streamlog.sql.persistent.common.inputs import (
 )
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
 from streamlog.sql.persistent.common.lookups import combines_rows
-from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery

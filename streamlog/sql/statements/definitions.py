@@ -27,8 +27,9 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
-from streamlog.sql.persistent.common.rules import split_rules
-from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.catalogue.rules import split_rules
+from streamlog.sql.persistent.catalogue.star_expansion import expanded
+from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
@@ -39,7 +40,6 @@ from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import VERSION
-from streamlog.sql.statements.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
     register_schemas,

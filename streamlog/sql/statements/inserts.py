@@ -32,13 +32,13 @@ from streamlog.sql.persistent.catalogue.class_records import ClassRecords
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in
 from streamlog.sql.persistent.catalogue.options import split_skip_idle
-from streamlog.sql.persistent.common.rules import split_rules
-from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.catalogue.rules import split_rules
+from streamlog.sql.persistent.catalogue.star_expansion import expanded
+from streamlog.sql.persistent.declared_targets import declared_target, implicit_target
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import VERSION
-from streamlog.sql.statements.declared_targets import declared_target, implicit_target
 from streamlog.sql.statements.definitions import (
     done,
     find_written,

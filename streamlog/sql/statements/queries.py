@@ -16,8 +16,8 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
-from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
-from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
+from streamlog.sql.persistent.catalogue.rules import OPTION as RULES_OPTION
+from streamlog.sql.persistent.catalogue.rules import PLANNERS, split_rules
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     INCLUDE_LATE,

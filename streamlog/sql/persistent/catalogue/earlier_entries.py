@@ -15,8 +15,8 @@ from streamlog.sql.lexer import quoted, words_of
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import name_of, parts_of
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
-from streamlog.sql.persistent.common.rules import KSQLDB
-from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.catalogue.rules import KSQLDB
+from streamlog.sql.persistent.catalogue.star_expansion import expanded
 
 if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry

@@ -73,7 +73,7 @@ class CatalogueEntry(msgspec.Struct):
     A source with object keys is listed as `NAME=TABLE`; see `formats.object_keys`.
     """
     rules: str | None = None
-    """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
+    """The query's rules, and with them its planner; see `catalogue.rules`. If None, the form of the query decides."""
     versions: dict[str, int] = {}
     """For "key" and "value", the latest version of the subject when the columns were declared."""
     skip_idle_partitions: bool | None = None

@@ -19,11 +19,11 @@ from streamlog.sql.functions.types import STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of, with_counts
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
+from streamlog.sql.persistent.catalogue.rules import STANDARD
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
 from streamlog.sql.persistent.common.row_expressions import StreamExpression
-from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.nested.builder import FlowBuilder
 from streamlog.sql.persistent.nested.pushdown import Pushdown
 from streamlog.sql.persistent.nested.relations import (

@@ -30,9 +30,9 @@ from streamlog.sql.parsing.tree_transforms import (
     fingerprint,
     own_parts_of,
 )
+from streamlog.sql.persistent.catalogue.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.persistent.common.inputs import QuerySource
-from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.volatility import COMPARISONS
 from streamlog.sql.persistent.nested.relations import (
     RANKS,

@@ -25,6 +25,8 @@ from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
+from streamlog.sql.persistent.catalogue.rules import KSQLDB
+from streamlog.sql.persistent.catalogue.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.explode import exploded, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, count_tombstones
@@ -38,8 +40,6 @@ from streamlog.sql.persistent.common.outputs import (
     write_results,
 )
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
-from streamlog.sql.persistent.common.rules import KSQLDB
-from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups, limits_count
 from streamlog.sql.typedefs import Parameters
@@ -324,8 +324,7 @@ class SimpleQuery:
             SqlError: The query uses an unsupported join or an invalid window.
         """
         target = target.bound(cluster)
-        plan = self.plan
-        query = self.query
+        plan, query = self.plan, self.query
         app = HookedStreams(cluster, name, hooks, exactly_once)
         is_by_key = plan.is_grouped and self._is_by_key(cluster)
         names = self._names
@@ -373,11 +372,7 @@ class SimpleQuery:
             stream = stream.rekey(rows.key(query.partition_by))
         if keyed:
             stream = batches(stream, with_tombstones, flow.schema.type, is_by_row=True)
-        values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
-        if not inserts:
-            types = dict(zip(target.order, self.columns.values(), strict=True))
-            pairs = zip(values, target.value_names, strict=True)
-            values = [as_declared_number(value, types[name], target.types[name]) for value, name in pairs]
+        values = self._typed_values(target, inserts)
         selected = self._selected(rows, values, target)
         if self.copies_values(target, list(columns)):
             stream = batches(stream, copied(selected, target), "bytes", is_by_row=True)
@@ -389,6 +384,16 @@ class SimpleQuery:
         # The retention of an existing target would count from an old event time.
         write_results(stream, target, encodes_keys, sets_time=not inserts)
         return app
+
+    def _typed_values(self, target: Declaration, inserts: bool) -> list[syntax.Expression]:
+        """Return the expression of each value column, converted to the type that the target has for it."""
+        columns = dict(zip(target.order, self.plan.selected, strict=True))
+        values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
+        if inserts:
+            return values
+        types = dict(zip(target.order, self.columns.values(), strict=True))
+        pairs = zip(values, target.value_names, strict=True)
+        return [as_declared_number(value, types[name], target.types[name]) for value, name in pairs]
 
     def _selected(
         self, rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration

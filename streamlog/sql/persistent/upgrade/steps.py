@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, ConcurrentChangeError
+from streamlog.sql.persistent.declared_targets import declared_target
 from streamlog.sql.persistent.edits.rebuilding import StoredState
 from streamlog.sql.persistent.planner import query_of
 from streamlog.sql.persistent.upgrade.earlier_rules import with_earlier_rules
 from streamlog.sql.persistent.upgrade.states import StateConverter
 from streamlog.sql.semantics import LOST_ZONES, VERSION
-from streamlog.sql.statements.declared_targets import declared_target
 from streamlog.streams.for_sql.deployment import note_outdated
 from streamlog.streams.for_sql.running import Conversion, convert_state, is_converted
 

@@ -23,8 +23,8 @@ from streamlog.errors import AuthorizationError, StreamlogTimeoutError, UnknownT
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.rules import STANDARD
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
-from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import (
     Planner,

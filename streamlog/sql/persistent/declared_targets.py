@@ -16,7 +16,7 @@ from streamlog.sql.persistent.catalogue.class_records import FITTED_FORMATS, Tar
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import create_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.common.rules import KSQLDB
+from streamlog.sql.persistent.catalogue.rules import KSQLDB
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
