@@ -86,7 +86,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         return self._blocking.group_id
 
     async def config(self) -> ShareGroupConfig:
-        """Return the group's options, as they are stored in the cluster."""
+        """Return the group's stored options, like the blocking `ShareGroup.config`."""
         return await self._call(lambda group: group.config)
 
     async def topics(self) -> list[str]:

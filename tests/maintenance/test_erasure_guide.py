@@ -148,6 +148,15 @@ def test_queue_loses_only_the_jobs_of_the_user(erase_bob) -> None:
     assert pitfalls.take() == []
 
 
+def test_queue_in_which_no_job_has_failed(erase_bob) -> None:
+    with streamlog.open("streamlog-data") as cluster:
+        emails = cluster.declare_topic("emails", key=str, value=str, partitions=2)
+        emails.write("Elm Street", key="bob")
+        cluster.share_group("mailers", [emails]).run(id, stop_at_end=True)
+    erase_bob("erase_jobs.py", ("mailers",))
+    assert not [path for path in Path().rglob("*") if path.is_file() and b"Elm Street" in path.read_bytes()]
+
+
 def test_vacuum_removes_job_that_was_cancelled_without_a_worker(tmp_path) -> None:
     with streamlog.open(tmp_path) as cluster:
         emails, jobs = mailers(cluster)

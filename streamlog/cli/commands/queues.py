@@ -15,6 +15,7 @@ from streamlog.cli.failures import CommandError
 from streamlog.cli.opening import reading, writing
 from streamlog.cli.terminal import Terminal, show, when
 from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_reports
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_names import queue_names
 from streamlog.errors.wording import plural
 
@@ -401,7 +402,8 @@ def _reports(cluster: Cluster, arguments: argparse.Namespace, terminal: Terminal
 def _details(cluster: Cluster, name: str) -> dict[str, Any]:
     group = cluster.share_group(name)
     partitions = [{**tp._asdict(), "start": offset} for tp, offset in sorted(group.offsets().items())]
-    return {"config": group.config.dotted(), "partitions": partitions}
+    config = admin_of(cluster).share_groups().config(name)  # `group.config` omits an unused default topic
+    return {"config": config.dotted(), "partitions": partitions}
 
 
 def _print_counts(terminal: Terminal, reports: list[QueueReport]) -> None:

@@ -132,8 +132,6 @@ def _queues(cluster: Cluster) -> list[Component]:
     def describe(name: str) -> Component:
         group = cluster.share_group(name)
         letters = group.config.dead_letters
-        if letters not in cluster.topics:  # the default topic is created for its first letter
-            letters = None
         return Component(kind="queue", name=name, inputs=tuple(group.topics), dead_letters=letters)
 
     try:

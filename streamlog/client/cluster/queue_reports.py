@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.cluster_core import is_remote
-from streamlog.client.services.queue_names import call_within, queue_names
+from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.queue_names import call_within, queue_names, topic_if_kept
 from streamlog.errors import StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.runtime import WARNING, Logger
@@ -50,7 +51,8 @@ def queue_reports(cluster: Cluster, names: Iterable[str], timeout_ms: int) -> li
     def report(name: str) -> QueueReport:
         group = cluster.share_group(name)
         status = msgspec.structs.asdict(group.status())
-        return QueueReport(name, group.topics, group.config.dead_letters, **status)
+        letters = topic_if_kept(admin_of(cluster).share_groups().options(name), name)
+        return QueueReport(name, group.topics, letters, **status)
 
     results = call_within(cluster, {name: partial(report, name) for name in names}, timeout_ms)
     return [

@@ -8,8 +8,7 @@ from __future__ import annotations
 import re
 from importlib import import_module
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from zlib import crc32
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.broker.partitions.reading import settled_view_of
@@ -22,7 +21,7 @@ from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.letters import PREFIX, is_letter
-from streamlog.config.share_config import ShareGroupConfig
+from streamlog.client.services.queue_names import default_stem, topic_if_kept
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.share.share_state import job_name
@@ -35,10 +34,6 @@ if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.record import Record
 
-DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
-STEM_CHARACTERS_MAX: Final = 180
-"""A topic's name has at most 249 characters, and resending derives further names from this one."""
-
 
 def _resending() -> Any:
     return import_module("streamlog.connectors.running.resending")
@@ -46,19 +41,14 @@ def _resending() -> Any:
 
 def default_topic(cluster: ClusterClients, group_id: str, inputs: Collection[str]) -> str:
     """Choose the dead-letter topic of a queue that was given none: NAME.failed, unless that has another use."""
-    stem = _default_stem(group_id)
+    stem = default_stem(group_id)
     names = (stem if number == 1 else f"{stem}-{number}" for number in count(1))
     return next(name for name in names if name not in inputs and _is_free(cluster, name))
 
 
 def is_default_topic(group_id: str, topic: str | None) -> bool:
     """Return whether a topic has a name that `default_topic` chooses."""
-    return re.fullmatch(re.escape(_default_stem(group_id)) + r"(-\d+)?", topic or "") is not None
-
-
-def _default_stem(group_id: str) -> str:
-    name = re.sub(r"[^a-zA-Z0-9._-]", "-", group_id)[:STEM_CHARACTERS_MAX]
-    return f"{name}.failed" if name == group_id else f"{name}-{crc32(group_id.encode()):08x}.failed"
+    return re.fullmatch(re.escape(default_stem(group_id)) + r"(-\d+)?", topic or "") is not None
 
 
 def _is_free(cluster: ClusterClients, topic: str) -> bool:
@@ -73,18 +63,9 @@ def _is_free(cluster: ClusterClients, topic: str) -> bool:
     return all(is_letter(first) for partition in cluster.topic(topic) for first in partition.read(0, 1))
 
 
-def _topic_if_kept(cluster: ClusterClients, group_id: str) -> str | None:
-    """Return the topic of a group's failed jobs, which may not exist yet, or None if the group drops them."""
-    options = admin_of(cluster).share_groups().options(group_id)
-    if DEAD_LETTERS in options:
-        return options[DEAD_LETTERS] or None
-    # `Cluster.share_group` stores this option, and Kafka's share consumers do not.
-    return _default_stem(group_id) if ShareGroupConfig.DOTTED["isolation_level"] in options else None
-
-
 def letter_topic(cluster: ClusterClients, group_id: str) -> str:
     """Return a group's dead-letter topic. Raise ConfigError if it drops its failed jobs."""
-    topic = _topic_if_kept(cluster, group_id)
+    topic = topic_if_kept(admin_of(cluster).share_groups().options(group_id), group_id)
     if topic is None:
         raise ConfigError(
             f"queue {group_id!r} drops its failed jobs; to keep them, pass dead_letters=TOPIC to share_group()",
@@ -193,7 +174,7 @@ def failed_names(cluster: ClusterClients, group_id: str | None, topic: str) -> d
 def count_failed(cluster: ClusterClients, group_id: str) -> int | None:
     """Return the number of failed jobs, or None if the group keeps no letters or they cannot be read now."""
     try:
-        topic = _topic_if_kept(cluster, group_id)
+        topic = topic_if_kept(admin_of(cluster).share_groups().options(group_id), group_id)
         if topic is None or not _has_leaders(cluster, topic):
             return None
         return len(failed_names(cluster, group_id, topic))

@@ -24,7 +24,6 @@ from streamlog.client.handles import (
 )
 from streamlog.client.queues import failed_jobs, moved_topics, purging
 from streamlog.client.queues.engine import ShareEngine
-from streamlog.client.queues.failed_jobs import DEAD_LETTERS
 from streamlog.client.queues.job import FailedJob, QueuedJob, ScheduledJob
 from streamlog.client.queues.listings import STATES, JobDecoder, JobState, queued_jobs
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
@@ -37,6 +36,7 @@ from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services import queue_topics
 from streamlog.client.services.cluster_clients import admin_of, runs_of
 from streamlog.client.services.letters import make_topic
+from streamlog.client.services.queue_names import DEAD_LETTERS
 from streamlog.client.signatures import typed_as
 from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.config import ProducerConfig
@@ -141,8 +141,12 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
 
     @property
     def config(self) -> ShareGroupConfig:
-        """The group's options, as they are stored in the cluster."""
-        return self._groups.config(self.group_id)
+        """The group's stored options. The default `dead_letters` is None until a failed job creates that topic."""
+        config = self._groups.config(self.group_id)
+        letters = config.dead_letters
+        if failed_jobs.is_default_topic(self.group_id, letters) and letters not in self._cluster.topics:
+            return replace(config, dead_letters=None)
+        return config
 
     @property
     def topics(self) -> list[str]:
@@ -611,7 +615,7 @@ def prepare_run(
     _prepare_reading(group, parsed)
     if policy.dead_letters is not None:
         open_group(group._cluster, group.group_id, group._topics, None, {"dead_letters": policy.dead_letters})
-    config = group.config
+    config = group._groups.config(group.group_id)
     # `on_error="raise"` gives way only to a topic that the user has chosen.
     if DEAD_LETTERS in group._changes or not failed_jobs.is_default_topic(
         group.group_id, config.dead_letters

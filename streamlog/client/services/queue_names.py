@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from zlib import crc32
 
 from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
+from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import GroupIdNotFoundError, StreamlogError, StreamlogTimeoutError
 
@@ -18,6 +21,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 NAMES_TIMEOUT_MS: Final = 5_000
+DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
+STEM_CHARACTERS_MAX: Final = 180
+"""A topic's name has at most 249 characters, and resending derives further names from this one."""
 
 
 def queue_names(cluster: ClusterClients, timeout_ms: int) -> list[str]:
@@ -87,3 +93,17 @@ def _run(call: Callable[[], object], result: list[Any], waiter: Waiter) -> None:
     except Exception as error:
         result.append(error)
     waiter.set()
+
+
+def default_stem(group_id: str) -> str:
+    """Return the preferred name for the default dead-letter topic of a queue."""
+    name = re.sub(r"[^a-zA-Z0-9._-]", "-", group_id)[:STEM_CHARACTERS_MAX]
+    return f"{name}.failed" if name == group_id else f"{name}-{crc32(group_id.encode()):08x}.failed"
+
+
+def topic_if_kept(options: Mapping[str, Any], group_id: str) -> str | None:
+    """Return the topic of a group's failed jobs, which may not exist yet, or None if the group drops them."""
+    if DEAD_LETTERS in options:
+        return options[DEAD_LETTERS] or None
+    # `Cluster.share_group` stores this option, and Kafka's share consumers do not.
+    return default_stem(group_id) if ShareGroupConfig.DOTTED["isolation_level"] in options else None

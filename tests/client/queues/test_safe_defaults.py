@@ -8,6 +8,7 @@ import pytest
 import streamlog
 from streamlog import Reject, aio, connectors
 from streamlog.backends.local import share_backlog
+from streamlog.client.cluster.queue_reports import queue_reports
 from streamlog.errors import ConfigError, GroupIdNotFoundError, UnknownTopicOrPartitionError
 from tests.support.backend_kinds import KINDS, cluster_of_kind, skip_without_kafka_queues
 
@@ -55,6 +56,14 @@ def assert_can_be_retried(queue):
     sent = []
     queue.run(lambda job: sent.append(job.value), stop_at_end=True)
     assert sent == ["receipt"]
+
+
+def test_report_names_the_default_topic_before_it_exists(cluster):
+    queue = cluster.share_group("mailers", [mails_of(cluster)])
+    for _ in range(2):
+        [report] = queue_reports(cluster, ["mailers"], 60_000)
+        assert (report.dead_letters, queue.config.dead_letters) == ("mailers.failed", None)
+        queue.run(id, stop_at_end=True)
 
 
 def test_failed_job_is_kept_unless_the_queue_was_told_to_drop_it(any_cluster, caplog):
