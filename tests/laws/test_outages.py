@@ -251,6 +251,26 @@ def test_lag_metric_does_not_go_backward(tmp_path, outage):
         assert sum(lags) == len(ROWS)
 
 
+def test_group_skips_nothing_if_a_truncation_moves_a_batch_across_the_end_of_a_growth():
+    simulation = Simulation(seed=1)
+    with streamlog.open(":memory:", brokers=3, runtime=simulation) as cluster:
+        numbers = cluster.declare_topic("numbers", value=int, partitions=2, replication_factor=3)
+        leader, *followers = numbers[0].replicas
+        numbers.write(0, partition=0)
+        cluster.network.partition({leader}, {*followers})
+        with cluster.producer(acks=1) as producer:
+            producer.send(numbers, -1, partition=0)  # the next leader will not have it
+        numbers.add_partitions(3)
+        simulation.sleep(12)
+        cluster.network.heal()
+        with cluster.producer(linger_ms=1_000) as producer:
+            for number in 1, 2, 3:
+                producer.send(numbers, number, partition=0)
+        seen = []
+        cluster.consumer_group("g", [numbers]).run(lambda record: seen.append(record.value), stop_at_end=True)
+        assert seen == [0, 1, 2, 3]
+
+
 def test_high_watermarks_are_handed_over_for_partitions_that_are_not_loaded(tmp_path):
     with clusters(tmp_path, "owner", Simulation(seed=1)) as (owner, _):
         fill(owner, owner)

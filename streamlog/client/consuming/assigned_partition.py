@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence, Sized
+from contextlib import suppress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,6 +38,7 @@ from streamlog.errors import CorruptRecordError, DeserializationError, OffsetOut
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.format.resent_headers import TOPIC, is_copy_for_other
 from streamlog.record import Record, TopicPartition
+from streamlog.storage.log import iterate_headers
 from streamlog.storage.records import read_records
 
 if TYPE_CHECKING:
@@ -228,6 +230,8 @@ class AssignedPartition:
                 end = self.limit
             if offset >= end:
                 return False
+            if end < self.lag_end:
+                end = _batch_boundary(snapshot, partition.log_id, end)
             next_bytes = self.next_fetch_bytes
             if next_bytes < bytes_max:
                 bytes_max = next_bytes
@@ -375,6 +379,17 @@ class AssignedPartition:
         self.paused = True
         self.buffer = self.buffer[self.next_index :]
         self.next_index = 0
+
+
+def _batch_boundary(snapshot: Snapshot, log_id: int, offset: int) -> int:
+    """Return `offset`, or the end of the batch that it is inside of, because only whole batches are read.
+
+    An end that was noted earlier can be inside a batch if the log has been truncated since.
+    """
+    with suppress(CorruptRecordError):  # the read reports it, if it needs that batch
+        for stored in iterate_headers(snapshot, log_id, offset):
+            return stored.header.next_offset if stored.header.base_offset < offset else offset
+    return offset
 
 
 def _read(
