@@ -41,7 +41,12 @@ def run_with_faults(seed):
         make_topics(cluster, 3)
         fill(cluster, NUMBERS)
         workload = SimpleNamespace(
-            seed=seed, cluster=cluster, simulation=simulation, without=frozenset(), counts=counts
+            seed=seed,
+            cluster=cluster,
+            simulation=simulation,
+            without=frozenset(),
+            counts=counts,
+            is_administering=False,
         )
         adversary = Adversary(workload)
         apps = []
