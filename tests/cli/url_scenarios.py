@@ -25,7 +25,12 @@ def topics(run: Run, name: str, tmp_path: Path) -> None:
     assert "cleanup.policy" in run("topics", "describe", name, "--all-config").text
     changes = ("-p", "3", "--delete-config", "retention.ms", "-c", "retention.bytes=9000000")
     [altered] = run("topics", "alter", name, *changes, "--json").json
-    assert altered["config"] == {"retention.bytes": "9000000"}
+    own = {
+        option: value
+        for option, value in altered["config"].items()
+        if option not in altered.get("inherited", ())
+    }
+    assert own == {"retention.bytes": "9000000"}
     assert [one["records"] for one in altered["partitions"]] == [0, 2, 0]
     assert run("topics", "delete", name, f"{name}-none", "--if-exists").text == f"deleted topic {name}\n"
     run("topics", "describe", name).failed(1, "does not exist")

@@ -301,32 +301,35 @@ def test_refused_records_are_kept_before_their_offsets_are_committed(cluster) ->
         worker.sink(
             "s", sink, "t", errors_tolerance="all", errors_deadletterqueue_topic_name="letters", **FAST
         )
-        waiting.until(lambda: state(worker, "s") == "RETRYING")
+        with pytest.raises(ConnectorError, match=r"alter_config\(max_message_bytes="):
+            worker.run(stop_at_end=True)
         assert worker.offsets("s") == {}
-        letters.alter_config({"max.message.bytes": 10_000})
-        worker.run(stop_at_end=True)
-        assert worker.offsets("s") == {TopicPartition("t", 0): 10}
-    # The limit can change between the two letters of one attempt, in which case 9 is written first.
-    assert sorted(values(cluster, "letters")) == [b"7", b"9"]
-
-
-def test_retry_resends_only_the_dead_letters_that_failed(cluster) -> None:
-    large, attempts = b"x" * 100_000, []
-
-    def sink(records) -> None:
-        attempts.append(values(cluster, "letters"))
-        if len(attempts) == 3:
-            letters.alter_config({"max.message.bytes": 200_000})
-        raise connectors.Refused([(record, ValueError("invalid")) for record in records])
-
-    send(cluster, "t", b"first", large, b"last")
-    letters = cluster.create_topic("letters", config={"max.message.bytes": 10_000})
+    letters.alter_config(max_message_bytes=10_000)
     with connectors.Worker(cluster) as worker:
         worker.sink("s", sink, "t", errors_deadletterqueue_topic_name="letters", **FAST)
         worker.run(stop_at_end=True)
-        assert worker.status()[0].refused == 3
-    assert attempts == [[], [b"first", b"last"], [b"first", b"last"]]
-    assert values(cluster, "letters") == [b"first", b"last", large]
+        assert worker.offsets("s") == {TopicPartition("t", 0): 10}
+    assert values(cluster, "letters") == [b"7", b"9"]
+
+
+def test_no_dead_letter_is_lost_or_repeated_after_one_was_too_large(cluster) -> None:
+    large = b"x" * 100_000
+
+    def sink(records) -> None:
+        raise connectors.Refused([(record, ValueError("invalid")) for record in records])
+
+    def run() -> None:
+        with connectors.Worker(cluster) as worker:
+            worker.sink("s", sink, "t", errors_deadletterqueue_topic_name="letters", **FAST)
+            worker.run(stop_at_end=True)
+
+    send(cluster, "t", b"first", large, b"last")
+    letters = cluster.create_topic("letters", config={"max.message.bytes": 10_000})
+    with pytest.raises(ConnectorError, match="too large for topic 'letters'"):
+        run()
+    letters.alter_config(max_message_bytes=200_000)
+    run()
+    assert values(cluster, "letters") == [b"first", large, b"last"]
 
 
 def test_without_dead_letters_a_refused_record_stops_the_connector(cluster) -> None:

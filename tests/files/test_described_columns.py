@@ -1,6 +1,7 @@
 """Decoding a batch gives the results, types, warnings and errors of decoding its records one by one."""
 
 import random
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -145,7 +146,7 @@ def through_sql(description, batches, rng):
     for values in batches:
         for names in list(decoder.columns), *(rng.sample(list(decoder.columns), 2) for _ in range(3)):
             part = Columns("t", 0, range(len(values)), values=values)
-            with marking_zones(rng.random() < 0.5):
+            with marking_zones() if rng.random() < 0.5 else nullcontext():
                 results.append(decoder.read(part, names, lambda *report: results.append(report)))
     return list(map(repr, results))
 

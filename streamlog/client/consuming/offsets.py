@@ -10,7 +10,7 @@ Sources: Kafka OffsetFetcher, AutoOffsetResetStrategy; KIP-1106 (durations).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -29,7 +29,7 @@ from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartiti
 
 if TYPE_CHECKING:
     from streamlog.broker.partitions.reading import PartitionLog
-    from streamlog.client.backend import Backend
+    from streamlog.client.backend import Backend, ReaderBackend
     from streamlog.client.consuming.gaps import Gaps
 
 BY_DURATION: Final = "by_duration:"
@@ -207,6 +207,8 @@ class OffsetLookup:
         if policy == "none":
             raise error
         if isinstance(policy, DefaultValue) and assigned.position >= (error.log_start_offset or 0):
+            if self._backend.kind == "reader":  # the cause may be that the directory was overwritten
+                cast("ReaderBackend", self._backend).check_current()
             reader = "this consumer" if self._config.group_id is None else f"group {self._config.group_id!r}"
             raise OffsetOutOfRangeError(
                 f"{error}. The position of {reader} is past the end, for example after a restore; choose where to "

@@ -149,6 +149,10 @@ class Refusals:
         for record, error in refused:
             self.keep_one(producer, record, error, stage)
 
+    def may_be_too_large(self, record: Record) -> bool:
+        """Return whether the dead-letter topic may reject a record for its size."""
+        return self._letters is not None and self._letters.may_reject(record)
+
     def keep_one(
         self,
         producer: Producer | None,

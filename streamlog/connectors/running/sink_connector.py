@@ -504,6 +504,8 @@ class SinkConnector(Connector):
         if new:
             self.refusals.check(new, stage)
             given = {id(original): made for original, made in batch}
+            # A letter that is too large ends the run, and those sent before it would be repeated by the next one.
+            new.sort(key=lambda rejection: not self.refusals.may_be_too_large(rejection[0]))
             for record, error in new:
                 sent = self._sent_letters.get(_place_of(record))
                 if sent is None or (sent.done() and sent.exception() is not None):

@@ -57,7 +57,9 @@ def test_all_topics_get_the_targets_replication(cluster, production):
     cluster.topic("in").alter_config({"min.insync.replicas": 1})
     cluster.share_group("workers", "in").schedule("in", b"later", delay="1d")
     predicted_mirror(cluster, production)
-    assert {replication(production, name) for name in backend_of(production).topics} == {(3, 2)}
+    found = {name: replication(production, name) for name in backend_of(production).topics}
+    assert found.pop("_streamlog_flow") == (3, 1)  # declarations must work while one replica runs
+    assert set(found.values()) == {(3, 2)}
 
 
 def test_option_sets_the_factor_and_keeps_the_copy_writable(cluster, production):

@@ -116,7 +116,12 @@ class Life:
             for _ in range(4):
                 user, country = choice("abcdefgh"), choice(("FI", "NO", "SE", None))
                 self.users[user] = country
-                producer.send("users", country and {"country": country}, key=user)
+                if country is not None:
+                    producer.send("users", {"country": country}, key=user)
+                    continue
+                for partition in self.cluster.topic("users").partitions:  # the key may have moved
+                    producer.send("users", None, key=user, partition=partition.number)
+                self.simulation.sleep(0.01)  # Only timestamps order a key's records in different partitions.
 
     def ids(self, topic):
         return Counter(json.loads(record.value)["id"] for record in read_records(self.cluster, topic))
