@@ -117,9 +117,8 @@ def test_current_records_are_finished_and_committed(folder, runner):
                 say("cleaned up")
         """,
     )
-    returns = runner is runners.streams
-    assert (code, errors) == (0 if returns else 143, "")
-    assert lines[-1] == "cleaned up" and ("returned" in lines) == returns
+    assert (code, errors) == (143, "")
+    assert lines[-1] == "cleaned up" and "returned" not in lines
     handled = Counter(int(line.split()[1]) for line in lines if line.startswith("finished"))
     assert handled.total() == sum(line.startswith("started") for line in lines)
     with streamlog.open(folder / "data", sync="off") as cluster:

@@ -101,7 +101,9 @@ class Writer:
                     say(f"D {name}")
 
     def commit(self) -> None:
-        group = self.cluster.consumer_group("g", ["data"], enable_auto_commit=False)
+        # The committed offsets are counters past the end, which needs an explicit policy.
+        options = {"enable_auto_commit": False, "auto_offset_reset": "earliest"}
+        group = self.cluster.consumer_group("g", ["data"], **options)
         offset = self.number * 1_000_000
         with group.consumer() as consumer:
             while not consumer.assignment:

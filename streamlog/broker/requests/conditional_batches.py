@@ -15,8 +15,8 @@ A key's version is the offset after its last record, or 0 if it has none.
 
 from __future__ import annotations
 
+from binascii import crc32
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 import msgspec
 

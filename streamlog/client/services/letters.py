@@ -193,6 +193,7 @@ class LetterTopic:
 
     def may_reject(self, letter: Record) -> bool:
         """Return whether a letter may be too large for the topic."""
+        self._check_topic()
         return _size_of(letter) > self._bytes_max
 
     def dated(self, original: Record, about: Headers, error: Exception, attempts: int) -> Record:
