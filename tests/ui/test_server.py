@@ -194,7 +194,13 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.services.letters"] = ["ERROR_HEADER"]  # likewise
     public["streamlog.values.descriptions"] = ["Description", "type_name"]  # likewise
     public["streamlog.values.described_values"] = ["BINARY_FORMATS", "from_text", "readable"]  # likewise
-    public["streamlog.client.declarations.descriptions"] = ["description_of"]
+    public["streamlog.client.declarations.descriptions"] = ["declarations_of", "description_of"]
+    public["streamlog.client.declarations.typed_input"] = ["TypedInput"]  # shared with the produce command
+    public["streamlog.client.handles"] = ["OMITTED"]
+    # An export follows the same rule as every other read of a whole table.
+    public["streamlog.client.reading.log_follower"] = ["LogFollower"]
+    public["streamlog.client.reading.latest"] = ["at_offsets"]
+    public["streamlog.client.reading.record_decoder"] = ["records_in"]
     public["streamlog.client.declarations.holds"] = ["describe_holds"]  # shared with the topics command
     public["streamlog.client.services.internals"] = ["component_of", "runtime_of"]  # to cache descriptions
     public["streamlog.client.services.internals"] += ["internal_producer"]  # its sends are not traced

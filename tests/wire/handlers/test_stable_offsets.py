@@ -69,6 +69,8 @@ def commit(cluster, client):
 def stable_offset(client):
     topics = [{"name": "orders", "partition_indexes": [0]}]
     response = client.call("OffsetFetch", 7, group_id="billing", topics=topics, require_stable=True)
+    if response["error_code"]:
+        return response["error_code"], None
     found = response["topics"][0]["partitions"][0]
     return found["error_code"], found["committed_offset"]
 
@@ -87,7 +89,7 @@ def test_offset_is_unstable_if_its_transaction_commits_during_the_request(client
     until(lambda: stable_offset(client) == (0, 3))
 
 
-def test_offset_is_unstable_until_its_marker_is_replicated(cluster, client, commit, monkeypatch):
+def test_offset_is_withheld_until_its_marker_is_replicated(cluster, client, commit, monkeypatch):
     group = brokers_of(cluster).coordinator.group("billing")
     leader = group.partition.home.id
     end_transaction = GroupCoordinator.end_transaction
@@ -104,5 +106,8 @@ def test_offset_is_unstable_until_its_marker_is_replicated(cluster, client, comm
         found = stable_offset(client)
         cluster.network.heal()
         committing.result()
-    assert found == UNSTABLE
+    assert found == (
+        16,
+        None,
+    )  # It waits for the replication, and then responds with NOT_COORDINATOR like Kafka.
     until(lambda: stable_offset(client) == (0, 3))
