@@ -377,26 +377,20 @@ def test_other_rows_that_a_polled_topic_lacks_get_no_warning(cluster, monkeypatc
     file={"jsonl": ("a.jsonl", None), "csv_lines": ("a.csv", None), "csv": ("a.csv", "csv")},
     topic=axis("new", "created", "chosen"),
 )
-def test_imported_rows_do_not_expire_silently(cluster, warned, file, topic):
+def test_imported_rows_expire_only_with_a_retention(cluster, file, topic):
     name, format = file
     deliver(f"in/{name}", ROWS)
     if topic != "new":
         cluster.create_topic("t", partitions=2, config={"retention.ms": 10**9} if topic == "chosen" else {})
     copy(cluster, connectors.files("in", format=format))
-    if topic == "created":
-        assert "retention.ms" in named(warned)["imported-rows-expire"]
-        cluster.topic("t").alter_config(retention_ms=-1)
-        copy(cluster, connectors.files("in", format=format))
     assert int(cluster.topic("t").config["retention.ms"]) == (10**9 if topic == "chosen" else -1)
 
 
 @cells(path={"extension": "app.log", "folder": "logs/app.jsonl", "name": "audit_log.jsonl"})
-def test_logs_expire_without_a_warning(cluster, path):
+def test_logs_are_kept_too(cluster, path):
     deliver(path, ROWS)
     copy(cluster, connectors.files(path))
-    assert cluster.topic("t").config["retention.ms"] != "-1"
-    cluster.create_topic("created", partitions=2)
-    copy(cluster, connectors.files(path, format="json"), to="created", name="other")
+    assert cluster.topic("t").config["retention.ms"] == "-1"
 
 
 @cells(

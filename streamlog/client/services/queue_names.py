@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from zlib import crc32
 
 from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
-from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import GroupIdNotFoundError, StreamlogError, StreamlogTimeoutError
 
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 NAMES_TIMEOUT_MS: Final = 5_000
-DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
+DEAD_LETTERS: Final = "errors.deadletterqueue.topic.name"
 STEM_CHARACTERS_MAX: Final = 180
 """A topic's name has at most 249 characters, and resending derives further names from this one."""
 
@@ -106,4 +105,4 @@ def topic_if_kept(options: Mapping[str, Any], group_id: str) -> str | None:
     if DEAD_LETTERS in options:
         return options[DEAD_LETTERS] or None
     # `Cluster.share_group` stores this option, and Kafka's share consumers do not.
-    return default_stem(group_id) if ShareGroupConfig.DOTTED["isolation_level"] in options else None
+    return default_stem(group_id) if "share.isolation.level" in options else None

@@ -36,7 +36,6 @@ from streamlog.broker.metrics.counters import RequestTimes
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions.partition import Partition, load_epochs, state_of
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.broker.replication.network import down
 from streamlog.cluster.readonly.groups import StoredGroups
 from streamlog.cluster.readonly.high_watermark import acknowledged_bound, replicated_end
 from streamlog.cluster.readonly.partitions import (
@@ -597,6 +596,8 @@ class ClusterReader:
         if stores.is_closed(leader_id):
             running = [broker_id for broker_id in image.isr if not stores.is_closed(broker_id)]
             if image.leader >= 0 and not (running and self.directory.read_only):
+                from streamlog.broker.replication.network import down
+
                 raise down(leader_id)  # the controller has not noticed it yet
             if not running:
                 raise LeaderNotAvailableError(

@@ -11,6 +11,7 @@ from streamlog.errors import StoreFullError
 from tests.cluster.holds.tables import group, lookup
 from tests.streams.scenes import warned
 from tests.support.open_transactions import OtherTransaction
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -126,8 +127,12 @@ def test_full_store_frees_expired_rows_and_then_writes_their_tombstones(prices):
         for count in range(1_000):
             blobs.write(bytes(20_000), key=count)
     prices.wait("61m")
-    prices.cluster.clean()
-    prices.cluster.clean()
+
+    def has_tombstones():  # They fit once the broker has freed the deleted rows' pages, in turns of its own.
+        prices.cluster.clean()
+        return len(list(blobs.read())) == count
+
+    until(has_tombstones)
     assert sorted((record.key, record.value) for record in blobs.read()) == [
         (key, None) for key in range(count)
     ]
