@@ -65,7 +65,8 @@ def test_letters_are_grouped_and_resent_once(console: Client) -> None:
     def resend(**form: str) -> int:
         console.post("/letters/resend", topic="orders-dead", **form)
         console.sample()
-        return sum(one.high_watermark > 0 and len(one.read()) for one in console.site.cluster.topic("orders"))
+        partitions = console.site.cluster.topic("orders").partitions
+        return sum(len(one.read(isolation_level="read_uncommitted")) for one in partitions)  # with the copies
 
     (group,) = console.json("/letters")["groups"]
     assert (group["error"], group["pattern"], group["count"]) == ("ValueError", "order … is too cheap", 3)
