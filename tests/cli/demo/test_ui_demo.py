@@ -34,7 +34,7 @@ def test_shop_runs_and_stops_with_a_broker_down(process: Any) -> None:
         time.sleep(0.25)  # requests take CPU time from the shop
     form = f"form_token={get('/sql')['form_token']}&fault=crash&broker=1".encode()
     with fetch(Request(url.replace("/?", "/brokers/fault?"), form, {"X-Console": "form"})) as response:
-        assert json.load(response) == {"location": "/brokers"}
+        assert json.load(response)["location"].startswith("/brokers?done=")
     started.send_signal(signal.SIGINT)
     _, errors = started.communicate()
     assert started.returncode == 0 and b"Traceback" not in errors
