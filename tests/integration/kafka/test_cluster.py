@@ -48,7 +48,7 @@ def test_connection_is_a_cluster_and_raises_after_close(url: str, name: str) -> 
 
 def test_topic_metadata_comes_from_kafka(connected: Cluster, name: str) -> None:
     topic = connected.create_topic(name, partitions=2, config={"segment.bytes": 1_048_576})
-    assert topic.config_overrides == {"segment.bytes": "1048576"}
+    assert topic.config_overrides == {"retention.ms": "-1", "segment.bytes": "1048576"}
     assert topic.config["segment.bytes"] == "1048576" and len(topic.config) > 25
     partition = topic[1]
     leader = partition.leader

@@ -58,7 +58,8 @@ def test_rejected_records_go_to_a_dead_letter_topic_and_can_be_resent(connected:
         assert list(worker.offsets(name).values()) == [10]
     assert connectors.resend(connected, letters) == connectors.Resent({topic.name: 2}, 0)
     assert connectors.resend(connected, letters) == connectors.Resent({}, 0)
-    assert values(connected, topic.name)[10:] == [b"7", b"9"]
+    copies = topic[0].read(10, isolation_level="read_uncommitted")  # Other reads skip the sink's copies.
+    assert [record.value for record in copies] == [b"7", b"9"]
 
 
 class Tables:

@@ -184,13 +184,14 @@ def test_uncopied_jobs_run_within_the_limit(world):
     assert counts(seen) == [(number, 1) for number in range(12)]
 
 
-def test_uncopied_job_is_retried_and_its_death_is_reported(world, caplog):
+def test_uncopied_job_is_retried_and_then_kept_as_failed(world, caplog):
     jobs = world.queue(1, delivery_count_limit=2)
     world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
     with pytest.raises(ZeroDivisionError):
         jobs.run(lambda job: 1 / 0, on_error="raise", backoff=1, stop_at_end=True)
     assert "stays locked" in caplog.text and "will count as failed" in caplog.text
-    assert world.rest() == [] and "is dropped" in caplog.text
+    assert world.rest() == []
+    assert len(list(jobs.failed())) == 1
 
 
 def test_retry_ends_with_its_topic(world):
@@ -206,7 +207,10 @@ def test_missing_topic_other_retries_and_deletion_are_reported(world, caplog):
     jobs = world.queue(1)
     with world.consumer() as consumer:
         consumer.acknowledge(consumer.poll(30), "release", delay="1h")
-    with world.cluster.share_group(world.name, "missing-jobs").consumer(stop_at_end=True) as consumer:
+    with world.cluster.share_group(world.name, "missing-jobs").consumer() as consumer:
+        consumer.poll(0.1)
+    other = world.cluster.create_topic(f"{world.name}-other")
+    with world.cluster.share_group(world.name, other.name).consumer(stop_at_end=True) as consumer:
         consumer.poll(0.1)
     until(lambda: not jobs.status().members)
     jobs.delete()
