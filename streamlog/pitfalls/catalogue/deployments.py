@@ -22,13 +22,9 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-differs",
-        "IF NOT EXISTS found a different query with that name, and keeps it.",
+        "IF NOT EXISTS keeps what it found: a different query, a terminated one, or one that cannot run in this "
+        "process.",
         "To apply the edit, write CREATE OR REPLACE instead.",
-    ),
-    Pitfall(
-        "query-not-started",
-        "IF NOT EXISTS found a query that cannot run in this process.",
-        "Register its functions before the statement, or run it in another process.",
     ),
     Pitfall(
         "reset-loses-results",
@@ -48,10 +44,5 @@ PITFALLS: tuple[Pitfall, ...] = (
         "them.",
         "To write it again from the input that remains, delete that topic and call `app.reset()`, which also "
         "repeats the other outputs.",
-    ),
-    Pitfall(
-        "query-missing",
-        "IF NOT EXISTS found a stream or table that no query fills, for example after TERMINATE.",
-        "To compute it again from the input that remains, DROP it with DELETE TOPIC and repeat the statement.",
     ),
 )

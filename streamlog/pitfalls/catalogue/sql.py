@@ -12,6 +12,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "result",
     ),
     Pitfall(
+        "ksqldb-dialect",
+        "A query in ksqlDB's dialect ignores records or changes values as ksqlDB does, so it differs from its SELECT.",
+        "For the result of the SELECT, repeat the query with `CREATE OR REPLACE` and `WITH (semantics='standard')`.",
+    ),
+    Pitfall(
         "query-behind",
         "A reader gets outdated results, because the persistent query that writes them is stopped and has "
         "unprocessed input.",

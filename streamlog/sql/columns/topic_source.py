@@ -184,6 +184,8 @@ class TopicSource:
         """The same as `is_table`, but known before the topic is sampled."""
         self.has_definition = False
         """Whether a stream or table, even one without a column list, states how to read the topic."""
+        self.is_ksqldb = False
+        """Whether the query reads it in ksqlDB's dialect; see `Planner.is_ksqldb`."""
         self.max_ahead_ms: int | None = None
         self.joined_partitions = partitions
         """The partition count that joins are planned for. A stored query keeps it when the topic grows."""

@@ -81,6 +81,8 @@ class _Use(msgspec.Struct, frozen=True):
     """Whether the query comes from a statement rather than from the catalogue."""
     has_default_rules: bool = False
     """Whether that statement lacks the property `semantics`."""
+    is_ksqldb: bool = False
+    """Whether it is a persistent or push query in ksqlDB's dialect."""
 
     @property
     def key_forms(self) -> KeyForms:
@@ -205,6 +207,7 @@ class Planner:
             statements = text + entry.create
             reading = self._reading(known.topic, use, may_be_table=False) if known.columns is None else None
             topic = self.topic(known.topic, known, before, reading)
+            topic.is_ksqldb = self.is_ksqldb(entry)
         elif (name := spelled(source.name, self._cluster.topics)) is not None:
             topic = self.topic(name, None, before, self._reading(name, use, may_be_table=True))
         else:
@@ -220,6 +223,20 @@ class Planner:
         if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
             topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
         return known, topic
+
+    def is_ksqldb(self, entry: CatalogueEntry) -> bool:
+        """Return whether a stream, table or stored query is in ksqlDB's dialect, and so gives ksqlDB's results.
+
+        A stream or table over a topic is in that dialect if its WITH clause names a format. A query and its result are
+        if one of its sources is, unless the statement decides with the property `semantics`.
+        """
+        if entry.is_ksqldb is not None:
+            return entry.is_ksqldb
+        return self._has_ksqldb_source(query_of(entry)) if entry.query else entry.names_format
+
+    def _has_ksqldb_source(self, query: syntax.Query) -> bool:
+        entries = (self._catalogue.find(node.name) for node in sources_of(query) if not node.is_topic)
+        return any(entry is not None and entry.create and self.is_ksqldb(entry) for entry in entries)
 
     def calendar_of(self, name: str) -> Calendar | None:
         """Return the calendar of the windows in the keys of a stream, table or topic."""
@@ -267,7 +284,11 @@ class Planner:
         """
         keeps_standard = before is not None and before.rules == STANDARD
         chosen = rules or (STANDARD if keeps_standard else None)
-        use = _Use(query, fills_table, before, has_default_rules=rules is None)
+        if rules is not None:
+            is_ksqldb = rules == KSQLDB
+        else:
+            is_ksqldb = self.is_ksqldb(before) if before and before.query else self._has_ksqldb_source(query)
+        use = _Use(query, fills_table, before, has_default_rules=rules is None, is_ksqldb=is_ksqldb)
         try:
             persistent = self._plan(text, query, parameters, use, kind, chosen)
         except SqlError as error:
@@ -331,6 +352,9 @@ class Planner:
                 names.append(node.name)
         if rules is None and any(side.has_current_rows for side in sides):
             rules = STANDARD  # ksqlDB's rules keep emptied groups, and have no MIN or MAX of a table
+        if not (use.is_ksqldb and any(side.source.is_ksqldb for side in sides)):
+            for side in sides:  # The property `semantics` overrides the declarations.
+                side.source.is_ksqldb = use.is_ksqldb
         sides = with_key_checks(sides, query, is_nested, None if before is None else before.respelled)
         by_name = {
             name.upper(): replace(side, name=name)
@@ -370,6 +394,7 @@ class Planner:
             persistent = plan()
         if isinstance(persistent, NestedQuery) and sides and sides[0].has_current_rows:
             persistent.has_simple_layout = use.has_default_rules and not (is_nested or query.joins)
+        persistent.is_ksqldb = use.is_ksqldb
         persistent.respelled = respelled_sources(sides)
         persistent.found = {**_found(sources), **traits.found}
         return persistent
@@ -446,7 +471,7 @@ class Planner:
             entry.query or "",
             _with_range_units(query_of(entry)),
             entry.parameters,
-            _Use(before=entry, is_new=False),
+            _Use(before=entry, is_new=False, is_ksqldb=self.is_ksqldb(entry)),
             kind,
             entry.rules,
         )

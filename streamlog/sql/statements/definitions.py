@@ -146,6 +146,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        is_ksqldb=persistent.is_ksqldb,
         skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
         target_class=known.target_class,
     )
@@ -247,7 +248,9 @@ def warn_if_different(entry: CatalogueEntry, query: str, remedy: str | None = No
     """Warn if IF NOT EXISTS ignores an edit. A `*` is stored as its columns, so they are not compared."""
     if not entry.query:
         message = "it exists without a query, so it gets no new results"
-        pitfalls.warn("query-missing", f"{entry.declared.kind.lower()} {entry.name}", message, count=0)
+        remedy = "To compute it again from the input that remains, DROP it with DELETE TOPIC and repeat the statement"
+        subject = f"{entry.declared.kind.lower()} {entry.name}"
+        pitfalls.warn("query-differs", subject, message, count=0, remedy=remedy)
         return
     stored = query_of(entry)
     given = parsed_query(query)
@@ -282,7 +285,9 @@ def keep_running(context: Context, entry: CatalogueEntry) -> None:
         context.workers.start([entry] if entry.query else [])
     except (SqlError, UnknownTopicOrPartitionError) as error:
         if not context.group(entry).runners():
-            pitfalls.warn("query-not-started", f"query {entry.name}", str(error).splitlines()[0], count=0)
+            remedy = "Register its functions before the statement, or run it in another process"
+            reason = str(error).splitlines()[0]
+            pitfalls.warn("query-differs", f"stopped query {entry.name}", reason, count=0, remedy=remedy)
 
 
 def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:

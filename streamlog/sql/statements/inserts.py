@@ -236,6 +236,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        is_ksqldb=persistent.is_ksqldb,
         skip_idle_partitions=skips_idle,
         target_class=target.target_class,
         create_target=create_target,

@@ -68,6 +68,7 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
                 notes.append(f"the records that {entry.name} has written stay as they are")
         else:
             context.end(entry)
+            entry.is_ksqldb = context.planner.is_ksqldb(entry)
             entry.query = None
             entry.parameters = []
             context.catalogue.put(entry.name, entry if entry.create else None)

@@ -187,7 +187,7 @@ def table_recreated(shop):
     shop.check_table(expected)
 
 
-@follows("TERMINATE it first", "freezes its results", "[query-missing]", expires=True)
+@follows("TERMINATE it first", "freezes its results", "DELETE TOPIC and repeat the statement", expires=True)
 def table_terminated(shop):
     script = f"CREATE STREAM IF NOT EXISTS copy AS {COPY};"
     script += f"CREATE TABLE IF NOT EXISTS totals {SUMS.replace('sales', 'copy')}"
@@ -528,7 +528,17 @@ def edit_entry(shop, name, **changes):
     catalogue.put(name, replace(catalogue.find(name), is_paused=False, **changes))
 
 
-@follows("[query-not-started]")
+@follows("[ksqldb-dialect]")
+def tombstone_ignored(shop):
+    query = "CREATE OR REPLACE TABLE counts {} AS SELECT id, COUNT(*) AS n FROM sales GROUP BY id"
+    shop.sql(f"CREATE {SALES} WITH (value_format='JSON'); {query.format('')}")
+    with shop.cluster.producer() as producer:
+        producer.send("sales", None, key=b"nobody")
+    assert not list(shop.sql("SELECT * FROM counts WHERE id = 'nobody'"))
+    assert "semantics='standard'" in shop.warning("ksqldb-dialect")
+
+
+@follows("[query-differs]")
 def function_missing(shop):
     name = f"same_{uuid4().hex}"
     query = f"{COPY} WHERE {name}(n) = n"

@@ -74,6 +74,8 @@ class CatalogueEntry(msgspec.Struct):
     """
     rules: str | None = None
     """The query's rules, and with them its planner; see `catalogue.rules`. If None, the form of the query decides."""
+    is_ksqldb: bool | None = None
+    """Whether the query is in ksqlDB's dialect, or None if its sources decide. Use `Planner.is_ksqldb`."""
     versions: dict[str, int] = {}
     """For "key" and "value", the latest version of the subject when the columns were declared."""
     skip_idle_partitions: bool | None = None
@@ -134,6 +136,12 @@ class CatalogueEntry(msgspec.Struct):
         if self.create_target is None:
             return find(self.into.upper())
         return CatalogueEntry(self.create_target, name=self.into, semantics_version=VERSION)
+
+    @property
+    def names_format(self) -> bool:
+        """Whether the WITH clause of the entry's CREATE statement has a format, as ksqlDB requires."""
+        options = () if self.create is None else _parsed(self.create).options
+        return any(name in ("format", "key_format", "value_format") for name, _ in options)
 
     @property
     def grace_ms(self) -> int | None:

@@ -55,6 +55,7 @@ class NestedQuery:
     """A validated query that runs continuously. See `SimpleQuery` for the attributes that both have."""
 
     rules = STANDARD
+    is_ksqldb = False
     departures: Sequence[str] = ()
 
     has_simple_layout = False

@@ -86,6 +86,8 @@ class SimpleQuery:
     """A validated query that runs continuously."""
 
     rules = KSQLDB
+    is_ksqldb = False
+    """Whether it is in ksqlDB's dialect; see `Planner.is_ksqldb`."""
 
     def __init__(
         self, text: str, query: syntax.Query, source: SimpleQueryInput, parameters: Parameters

@@ -214,6 +214,9 @@ class QueryFaults(Faults):
         super().finish_batch()
         if self._skipped or self.nulls:
             self._on_commit(QueryStatus(skipped=self._skipped, nulls=dict(self.nulls)))
+        ignored = {name: problem for name, problem in self.nulls.items() if name.startswith(IGNORED)}
+        for warning in null_warnings(ignored) if self._entry is not None else ():
+            pitfalls.warn("ksqldb-dialect", self.subject, warning.message, count=0)
         # Unlike a NULL, a changed value looks right to the sinks and consumers, which get no result's warnings.
         changed = {name: problem for name, problem in self.nulls.items() if name.startswith(CHANGED)}
         for warning in null_warnings(changed) if self._entry is not None else ():
