@@ -16,7 +16,6 @@ from streamlog.sql.persistent.catalogue.class_records import FITTED_FORMATS, Tar
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import create_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.catalogue.rules import KSQLDB
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
@@ -53,7 +52,7 @@ class DeclaredTarget:
     def _error(self, message: str) -> SqlError:
         return error_at(self._text, self._node.at, self._node.width, message)
 
-    def keyed_query(self, plan: Callable[[str | None], Continuous], rules: str | None) -> Continuous:
+    def keyed_query(self, plan: Callable[..., Continuous], rules: str | None) -> Continuous:
         """Plan the query of a table. If possible, a join of tables keeps the keys of its left rows, as in ksqlDB."""
         query = plan(rules)
         if (
@@ -63,7 +62,8 @@ class DeclaredTarget:
         ):
             return query
         with suppress(SqlError):
-            if rules is None and query.query.joins and (simple := plan(KSQLDB)).is_table:
+            simple = plan(None, prefers_simple=True) if rules is None and query.query.joins else query
+            if simple.is_table and not isinstance(simple, NestedQuery):
                 return simple
         if self.key.outline() != TEXT:
             raise self._error(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.declarations.descriptions import description_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
@@ -25,7 +25,7 @@ from streamlog.sql.columns.zoned_windows import event_time_check
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
-from streamlog.sql.parsing.tree_transforms import changed, parts_of
+from streamlog.sql.parsing.tree_transforms import changed, fingerprint, parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
 from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
@@ -34,7 +34,7 @@ from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
-from streamlog.sql.persistent.catalogue.rules import KSQLDB, STANDARD
+from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB, STANDARD, QueryOptions
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
     QuerySource,
@@ -44,7 +44,7 @@ from streamlog.sql.persistent.common.inputs import (
     with_key_checks,
 )
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
-from streamlog.sql.persistent.common.lookups import combines_rows
+from streamlog.sql.persistent.common.lookups import looked_up
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery
@@ -55,7 +55,6 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.deployment import read_committed, read_recorded
 from streamlog.streams.for_sql.programs import Hooks, Streams
 from streamlog.values.calendars import Calendar
-from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -81,6 +80,7 @@ class _Use(msgspec.Struct, frozen=True):
     """Whether the query comes from a statement rather than from the catalogue."""
     has_default_rules: bool = False
     """Whether that statement lacks the property `semantics`."""
+    options: QueryOptions = EARLIER_OPTIONS
     is_ksqldb: bool = False
     """Whether it is a persistent or push query in ksqlDB's dialect."""
 
@@ -267,6 +267,9 @@ class Planner:
         rules: str | None = None,
         *,
         fills_table: bool = False,
+        is_insert: bool = False,
+        rebuilds: bool = False,
+        prefers_simple: bool = False,
     ) -> Continuous:
         """Plan and validate a new query that runs continuously.
 
@@ -276,21 +279,37 @@ class Planner:
             parameters: The values of the `?` placeholders.
             before: The catalogue entry that the query replaces. Its inferred schemas are reused.
             kind: "STREAM" or "TABLE", if the query is to fill one.
-            rules: The value of the property `semantics`. Without it, the form of the query decides.
-            fills_table: Whether it is the query of CREATE TABLE AS, which reads the current rows of described tables.
+            rules: The value of the property `semantics`. Without it, `before` or the sources decide.
+            fills_table: Whether it reads the current rows of described tables, as the query of CREATE TABLE AS does.
+            is_insert: Whether it is the query of an INSERT, whose records of a stream replace rows by their keys.
+            rebuilds: Whether the statement asks for a rebuild.
+            prefers_simple: Whether to use the simple planner wherever the form of the query allows that.
 
         Raises:
             SqlError: The query is invalid.
         """
-        keeps_standard = before is not None and before.rules == STANDARD
-        chosen = rules or (STANDARD if keeps_standard else None)
-        if rules is not None:
-            is_ksqldb = rules == KSQLDB
+        stored = before if before is not None and before.query else None
+        chosen = rules
+        if rules is None and stored is not None:
+            is_ksqldb, options = self.is_ksqldb(stored), stored.options
+            chosen = STANDARD if stored.rules == STANDARD else None
         else:
-            is_ksqldb = self.is_ksqldb(before) if before and before.query else self._has_ksqldb_source(query)
-        use = _Use(query, fills_table, before, has_default_rules=rules is None, is_ksqldb=is_ksqldb)
+            is_ksqldb = self._has_ksqldb_source(query) if rules is None else rules == KSQLDB
+            chosen = rules or (None if is_ksqldb else STANDARD)
+            options = QueryOptions(
+                is_earlier=stored is not None and stored.options.is_earlier and rules == KSQLDB,
+                is_simple=None if rules is None else stored is not None and is_simple(stored),
+                reads_tombstones=rules == STANDARD,
+            )
+        looks_up = options.is_earlier or is_ksqldb or is_insert or prefers_simple or implies_lookups(query)
+        options = replace(
+            options,
+            is_simple=prefers_simple or options.is_simple,
+            follows_tables=fills_table and not looks_up,
+        )
+        use = _Use(query, fills_table, before, True, rules is None, options, is_ksqldb)
         try:
-            persistent = self._plan(text, query, parameters, use, kind, chosen)
+            persistent = self._plan_new(text, query, parameters, use, kind, chosen)
         except SqlError as error:
             changes = replace(use, wants_rows=False)
             for node in sources_of(query):
@@ -300,15 +319,40 @@ class Planner:
                         error = _with_history_hint(error, self.topic_of(node.name))
                     break
             raise error from None
+        is_repeated = stored is not None and fingerprint(query_of(stored)) == fingerprint(query)
+        if stored and stored.options.is_earlier and rules == stored.rules == STANDARD and not rebuilds:
+            # Only this property can have given a query of a simple form these semantics, so it asks for no change.
+            use = replace(use, options=stored.options) if persistent.has_simple_form else use
+            persistent = self._plan_new(text, query, parameters, use, kind, chosen)
         # Stored queries are exempt from these checks, because they must continue.
         if isinstance(persistent, SimpleQuery):
             persistent.check_volatile_calls(is_stored=kind is not None)
         check_subquery_order(text, query)
-        if rules == STANDARD and (call := clock_in_condition(query)) is not None:
+        is_new_table = kind == "TABLE" and not (is_ksqldb or is_repeated)
+        if (rules == STANDARD or is_new_table) and (call := clock_in_condition(query)) is not None:
             raise error_at(text, call.at, call.width, never_expires(call))
-        if rules != STANDARD and not keeps_standard:
+        if rules != STANDARD and (stored is None or is_simple(stored)):
             check_windowed_keys(text, query, self._is_windowed_stream)
         return persistent
+
+    def _plan_new(
+        self,
+        text: str,
+        query: syntax.Query,
+        parameters: Parameters,
+        use: _Use,
+        kind: str | None,
+        rules: str | None,
+    ) -> Continuous:
+        """Plan the query of a statement. If its later steps cannot retract rows, its joins are lookups."""
+        try:
+            return self._plan(text, query, parameters, use, kind, rules)
+        except SqlError:
+            if use.options.follows_tables and any(isinstance(part, syntax.Join) for part in parts_of(query)):
+                with suppress(SqlError):
+                    use = replace(use, options=replace(use.options, follows_tables=False))
+                    return self._plan(text, query, parameters, use, kind, rules)
+            raise
 
     def _has_current_rows(self, node: syntax.TableReference, use: _Use) -> bool:
         """Return whether a source is read as a table because one of our writers has described it as one."""
@@ -322,6 +366,17 @@ class Planner:
         use = _Use(before=entry, is_new=False)
         reading = self._reading(self.topic_of(node.name), use, may_be_table=not node.is_topic)
         return reading is not None and reading.is_table
+
+    def lookups(self, entry: CatalogueEntry) -> set[str]:
+        """Return the names of the tables in which a stored query looks up rows, and whose changes it does not follow."""
+        query = query_of(entry)
+        use = _Use(before=entry, is_new=False)
+        tables = set()
+        for node in sources_of(query):
+            reading = self._reading(self.topic_of(node.name), use, may_be_table=not node.is_topic)
+            if self.is_table(entry, node) and (node.as_of or not (reading and reading.has_current_rows)):
+                tables.add(node.name)
+        return set(looked_up(query, tables.__contains__, entry.options.follows_tables))
 
     def _is_windowed_stream(self, source: syntax.TableReference) -> bool:
         entry = self._catalogue.find(source.name) if source.name and source.query is None else None
@@ -348,10 +403,15 @@ class Planner:
         names: list[str] = []
         for node in nodes:
             if not is_nested or node.name.upper() not in map(str.upper, names):
-                sides.append(self._side(text, node, query, use, kind))
+                sides.append(self._side(text, node, query, use))
                 names.append(node.name)
-        if rules is None and any(side.has_current_rows for side in sides):
-            rules = STANDARD  # ksqlDB's rules keep emptied groups, and have no MIN or MAX of a table
+        options = use.options
+        has_current_rows = any(side.has_current_rows for side in sides)
+        may_be_simple = options.is_simple
+        if may_be_simple is None:
+            may_be_simple = not has_current_rows and (rules != STANDARD or not options.is_earlier)
+        if options.follows_tables and len({side.is_table for side in sides}) > 1:
+            may_be_simple = False
         if not (use.is_ksqldb and any(side.source.is_ksqldb for side in sides)):
             for side in sides:  # The property `semantics` overrides the declarations.
                 side.source.is_ksqldb = use.is_ksqldb
@@ -372,18 +432,23 @@ class Planner:
 
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
-            if rules != STANDARD and not is_nested:
+            if not is_nested and (may_be_simple or rules == KSQLDB):
                 flat = _as_flat(query, sides, parameters)
                 joins = JoinPlan(text, flat.joins, sides, parameters)
                 if (obstacle := joins.obstacle) is None:
                     rows = JoinedSources(text, joins, parameters) if flat.joins else SingleSource(sides[0])
-                    return SimpleQuery(text, flat, rows, parameters)
+                    return SimpleQuery(text, flat, rows, parameters, rules or KSQLDB)
             if rules == KSQLDB:
                 message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
                 raise error_at(text, query.at, query.width, message)
-            return NestedQuery(
+            nested = NestedQuery(
                 self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters, use.key_forms
             )
+            if use.is_new and not (is_nested or has_current_rows):
+                with suppress(SqlError):
+                    flat = _as_flat(query, sides, parameters)
+                    nested.has_simple_form = JoinPlan(text, flat.joins, sides, parameters).obstacle is None
+            return nested
 
         try:
             persistent = with_rare_fields(text, query, sources, plan) if before is None else plan()
@@ -392,8 +457,16 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
-        if isinstance(persistent, NestedQuery) and sides and sides[0].has_current_rows:
-            persistent.has_simple_layout = use.has_default_rules and not (is_nested or query.joins)
+        if isinstance(persistent, NestedQuery) and use.is_new:
+            is_single = has_current_rows and not (is_nested or query.joins)
+            persistent.has_simple_layout = use.has_default_rules and (is_single or persistent.has_simple_form)
+            if (
+                before is not None
+                and before.create
+                and (before.declared.key_column or before.declared.keys.columns)
+            ):
+                persistent.has_simple_layout = bool(before.declared.keys.columns)
+        persistent.options = replace(options, is_simple=isinstance(persistent, SimpleQuery))
         persistent.is_ksqldb = use.is_ksqldb
         persistent.respelled = respelled_sources(sides)
         persistent.found = {**_found(sources), **traits.found}
@@ -424,41 +497,15 @@ class Planner:
             starts = {part.topic_partition: part.high_watermark - SAMPLE_RECORDS for part in partitions}
             source.widen(read_committed(self._cluster, source.name, starts, ("key", "value", "headers")))
 
-    def _side(
-        self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use, kind: str | None
-    ) -> QuerySource:
+    def _side(self, text: str, node: syntax.TableReference, query: syntax.Query, use: _Use) -> QuerySource:
         side = side_of(node, *self._resolve(text, node, use), query, use.key_forms)
         side.key_forms = use.key_forms
         entry = self._catalogue.find(node.name)
         if not side.is_table:
             side.versions_advice = added_versions_advice(side.source, node, query)
-        elif kind == "TABLE" and self._may_expect_changes(node.name, side.source.reading, query):
-            side.checked_view = node.name
+            side.has_values &= not use.options.reads_tombstones
+        side.is_followed = side.has_current_rows or (side.is_table and use.options.follows_tables)
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
-
-    def _may_expect_changes(self, name: str, reading: Reading | None, query: syntax.Query) -> bool:
-        """Return whether a query that looks up a table may be meant to follow it.
-
-        That applies to an aggregate, to the output of an application, and to the views of a table that the same
-        join would follow. A table that only SQL has described is always looked up, as in ksqlDB.
-        """
-        writers = self.feeding([name])
-        if any(combines_rows(query_of(writer)) for writer in writers):
-            return True
-        if implies_lookups(query):
-            return False
-        if reading is not None and reading.is_lookup:
-            return True  # The join would follow this declared table if the query used no record metadata.
-        origins = self.made_of([self.topic_of(name)]) - set(map(self.output, writers))
-        sources: list[str] = []
-        for topic in origins:
-            with suppress(UnknownTopicOrPartitionError, AuthorizationError):
-                sources += [
-                    found.source for found in descriptions_of(self._cluster, topic) if found.kind == TABLE
-                ]
-        if writers:
-            return any(not source.startswith("sql:") for source in sources)
-        return any(source.startswith("application ") for source in sources)
 
     def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.
@@ -471,7 +518,7 @@ class Planner:
             entry.query or "",
             _with_range_units(query_of(entry)),
             entry.parameters,
-            _Use(before=entry, is_new=False, is_ksqldb=self.is_ksqldb(entry)),
+            _Use(before=entry, is_new=False, options=entry.options, is_ksqldb=self.is_ksqldb(entry)),
             kind,
             entry.rules,
         )
@@ -481,7 +528,7 @@ class Planner:
         text, query = entry.query or "", query_of(entry)
         try:
             check_subquery_order(text, query)
-            if entry.rules != STANDARD:
+            if is_simple(entry):
                 check_windowed_keys(text, query, self._is_windowed_stream)
         except SqlError as error:
             return str(error).splitlines()[0]
@@ -628,6 +675,11 @@ def parsed_query(text: str) -> syntax.Query:
     (query,) = parse(text)
     assert isinstance(query, syntax.Query)
     return query
+
+
+def is_simple(entry: CatalogueEntry) -> bool:
+    """Return whether a stored query has the simple planner, if its form allows that."""
+    return entry.rules != STANDARD or bool(entry.options.is_simple)
 
 
 def is_flat(query: syntax.Query) -> bool:

@@ -123,7 +123,14 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     target = None if is_older else declared_target(context, text, made, topic)
     fills_table = made.kind == "TABLE" and "null_keys" not in options
     plan = partial(
-        context.planner.persistent_query, made.text, query, values, before, made.kind, fills_table=fills_table
+        context.planner.persistent_query,
+        made.text,
+        query,
+        values,
+        before,
+        made.kind,
+        fills_table=fills_table,
+        rebuilds=decision.on_change == "rebuild",
     )
     persistent = target.keyed_query(plan, rules) if target and made.kind == "TABLE" else plan(rules)
     _check_kind(text, made, persistent)
@@ -146,6 +153,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        options=persistent.options,
         is_ksqldb=persistent.is_ksqldb,
         skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
         target_class=known.target_class,
@@ -216,7 +224,7 @@ def _start(
     replacement: Replacement | None,
 ) -> Rows:
     """Store and start the query of a CREATE ... AS SELECT, and describe the outcome."""
-    subject = f"{made.kind.lower()} {made.name}; its query runs"
+    subject = f"{made.kind.lower()} {made.name} with {persistent.rules} semantics; its query runs"
     sentences = [f"created {subject}"]
     if replacement is None:
         warn_of_repeated_rows(context, entry)
@@ -236,6 +244,8 @@ def _start(
     context.catalogue.put(entry.name, entry)
     warn_of_added_columns(context, before, entry)
     context.workers.start([entry])
+    if made.kind == "TABLE" and (lookups := context.planner.lookups(entry)):
+        sentences.append(f"It looks up {', '.join(sorted(lookups))} once for each record")
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         sentences.append(
             "Its join keeps rows indefinitely. To limit that, add a time range to a join of two streams, or FOR "

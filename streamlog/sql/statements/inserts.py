@@ -197,7 +197,14 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     rules, options = split_rules(text, made, made.options)
     fills_table = implicit is not None and implicit.is_table
     plan = partial(
-        context.planner.persistent_query, made.text, query, values, None, target.kind, fills_table=fills_table
+        context.planner.persistent_query,
+        made.text,
+        query,
+        values,
+        None,
+        target.kind,
+        fills_table=fills_table,
+        is_insert=True,
     )
     persistent = plan(rules)
     if implicit is not None:
@@ -236,6 +243,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         semantics_version=VERSION,
         respelled=persistent.respelled,
         rules=persistent.rules,
+        options=persistent.options,
         is_ksqldb=persistent.is_ksqldb,
         skip_idle_partitions=skips_idle,
         target_class=target.target_class,

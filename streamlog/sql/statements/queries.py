@@ -17,7 +17,7 @@ from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import OPTION as RULES_OPTION
-from streamlog.sql.persistent.catalogue.rules import PLANNERS, split_rules
+from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     INCLUDE_LATE,
@@ -220,7 +220,7 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
         app = persistent.application(context.cluster, "explain", target)
     lines = [
         *str(app.describe()).removesuffix("\n").split("\n"),
-        f"planner: {PLANNERS[persistent.rules]}",
+        f"planner: {'simple' if persistent.options.is_simple else 'nested'}",
         f"semantics: {persistent.rules}",
         *(f"  {rule}" for rule in persistent.departures),
         *notes,

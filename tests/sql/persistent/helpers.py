@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 
+KSQLDB = "WITH (semantics='ksqldb')"
 STANDARD = "WITH (semantics='standard')"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog.errors import SqlError
-from tests.sql.persistent.helpers import STANDARD
+from tests.sql.persistent.helpers import KSQLDB, STANDARD
 from tests.sql.sample_sources import cluster as cluster
 
 
@@ -48,5 +48,7 @@ def test_clock_in_an_aggregate_or_order_is_not_standard(cluster, query):
 
 def test_clock_in_an_aggregate_warns_unless_it_is_the_time_of_arrival(cluster):
     for clock, warnings in (("NOW", 1), ("PROCTIME", 0)):
-        cluster.sql(f"CREATE TABLE by_{clock} AS SELECT id, MAX({clock}()) AS seen FROM s GROUP BY id")
+        cluster.sql(
+            f"CREATE TABLE by_{clock} {KSQLDB} AS SELECT id, MAX({clock}()) AS seen FROM s GROUP BY id"
+        )
         assert len(cluster.sql(f"SELECT * FROM by_{clock}").warnings) == warnings

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 import streamlog
 from streamlog.errors import SqlError
 from streamlog.sql.persistent import planner
+from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from tests.sql.persistent.helpers import STANDARD, bag, send
+from tests.sql.persistent.helpers import KSQLDB, STANDARD, bag, send
 
 PER_TEAM = "SELECT team, SUM(hours) AS hours FROM tasks GROUP BY team"
 SOURCES = """
-    CREATE TABLE tasks (id STRING PRIMARY KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2);
-    CREATE STREAM events (id STRING KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2);
+    CREATE TABLE tasks (id STRING PRIMARY KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2, value_format='JSON');
+    CREATE STREAM events (id STRING KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2, value_format='JSON');
 """
 
 
@@ -48,7 +49,7 @@ def earlier_release(cluster, monkeypatch):
     cluster.sql("PAUSE ALL")
     catalogue = cluster.sql._context.catalogue
     for entry in catalogue.entries().values():
-        catalogue.put(entry.name, replace(entry, rules=None, semantics_version=2))
+        catalogue.put(entry.name, replace(entry, rules=None, options=EARLIER_OPTIONS, semantics_version=2))
     cluster.sql("RESUME ALL")
 
 
@@ -121,9 +122,9 @@ def test_replacement_keeps_the_rules_of_a_table(cluster):
         f"CREATE TABLE exact {STANDARD} AS {PER_TEAM}; CREATE TABLE plain AS SELECT id, team FROM tasks"
     )
     cluster.sql(f"CREATE OR REPLACE TABLE exact AS {PER_TEAM} HAVING SUM(hours) > 1")
+    cluster.sql("CREATE OR REPLACE TABLE plain AS SELECT id, team, hours FROM tasks")
     assert explained(cluster, "exact")[1] == "semantics: standard"
-    with pytest.raises(SqlError, match="existing rows have semantics='ksqldb'"):
-        cluster.sql(f"CREATE OR REPLACE TABLE plain {STANDARD} AS SELECT id, team FROM tasks")
+    assert explained(cluster, "plain")[1] == "semantics: ksqldb"
 
 
 def test_insert_query_takes_standard_semantics(cluster):
@@ -235,7 +236,7 @@ def test_distinct_keeps_null(cluster, source, options):
 
 # -- aggregates and checks that both planners share ----------------------------------------------------------
 
-BOTH = pytest.mark.parametrize("options", ["", STANDARD], ids=["ksqldb", "standard"])
+BOTH = pytest.mark.parametrize("options", ["", KSQLDB, STANDARD], ids=["default", "ksqldb", "standard"])
 
 
 @BOTH
@@ -255,7 +256,7 @@ def test_sums_recover_from_extreme_values(cluster, options, type):
         rows = cluster.sql("SELECT s, a FROM t")
         assert list(rows) == [(3.0, 1.0)] and not rows.warnings
     cluster.sql("INSERT INTO meters (id, g) VALUES ('a', 'p'), ('b', 'p'), ('c', 'p')")
-    assert list(cluster.sql("SELECT s, a FROM t")) == [(None if options else 0, None)]
+    assert list(cluster.sql("SELECT s, a FROM t")) == [(0 if options == KSQLDB else None, None)]
 
 
 @BOTH

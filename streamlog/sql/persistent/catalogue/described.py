@@ -43,6 +43,11 @@ class Reading(msgspec.Struct, frozen=True):
     is_lookup: bool = False
     """Whether a stream looks up the rows of this table, so that a later change to them changes no result."""
 
+    @property
+    def has_current_rows(self) -> bool:
+        """Whether it is a table whose changes update all results, as they would those of a pull query."""
+        return self.is_table and not self.is_lookup
+
     def _type(self, shape: TypeShape) -> SqlType:
         type = type_of_shape(shape)
         # Without a description these were strings, and existing queries may still use them as such.

@@ -30,6 +30,7 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration, declare
 from streamlog.sql.persistent.catalogue.earlier_entries import restate
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
+from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, QueryOptions
 from streamlog.sql.semantics import VERSION, VERSIONS
 from streamlog.sql.typedefs import SqlValue
 
@@ -73,7 +74,8 @@ class CatalogueEntry(msgspec.Struct):
     A source with object keys is listed as `NAME=TABLE`; see `formats.object_keys`.
     """
     rules: str | None = None
-    """The query's rules, and with them its planner; see `catalogue.rules`. If None, the form of the query decides."""
+    """The query's semantics; see `catalogue.rules`. If None, they are ksqlDB's unless the query is nested."""
+    options: QueryOptions = EARLIER_OPTIONS
     is_ksqldb: bool | None = None
     """Whether the query is in ksqlDB's dialect, or None if its sources decide. Use `Planner.is_ksqldb`."""
     versions: dict[str, int] = {}

@@ -1,15 +1,14 @@
-"""The two sets of rules for persistent queries, which the property `semantics` selects.
+"""The semantics of a persistent query, which are chosen when it is created and stored in its catalogue entry.
 
-    Rules       Planner    Used for
-    ksqldb      simple     by default, a query of a form that ksqlDB has
-    standard    nested     any other query, and every query with semantics='standard'
-
-The rules are chosen when a query is created, and are stored in its catalogue entry.
+A query has standard semantics unless it is in ksqlDB's dialect and has a form that ksqlDB has. The simple planner
+runs the queries of those forms under either semantics, and the nested planner runs all others.
 """
 
 from __future__ import annotations
 
 from typing import Final
+
+import msgspec
 
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
@@ -17,7 +16,22 @@ from streamlog.sql.lexer import error_at
 OPTION: Final = "semantics"
 KSQLDB: Final = "ksqldb"
 STANDARD: Final = "standard"
-PLANNERS: Final = {KSQLDB: "simple", STANDARD: "nested"}
+
+
+class QueryOptions(msgspec.Struct, frozen=True):
+    """The choices that a query keeps besides its semantics. The defaults are those of an entry without the field."""
+
+    is_earlier: bool = True
+    """Whether 0.4.0 or an earlier release stored it, and semantics='standard' has not replaced it since."""
+    is_simple: bool | None = None
+    """Whether it has the simple planner if its form allows that. If None, its semantics and sources decide."""
+    follows_tables: bool = False
+    """Whether a join of a stream with any table follows the table's changes, instead of looking rows up."""
+    reads_tombstones: bool = False
+    """Whether the simple planner takes a tombstone in a stream for a row of NULLs, as the nested one always does."""
+
+
+EARLIER_OPTIONS: Final = QueryOptions()
 
 
 def split_rules(text: str, node: syntax.Node, options: syntax.Options) -> tuple[str | None, syntax.Options]:
@@ -30,7 +44,7 @@ def split_rules(text: str, node: syntax.Node, options: syntax.Options) -> tuple[
     if len(given) > 1:
         raise error_at(text, node.at, node.width, f"{OPTION} appears twice")
     rules = str(given[0]).lower() if given else None
-    if given and rules not in PLANNERS:
+    if given and rules not in (KSQLDB, STANDARD):
         message = f"invalid {OPTION}={given[0]!r}: expected {STANDARD!r} or {KSQLDB!r}"
         raise error_at(text, node.at, node.width, message)
     return rules, tuple(option for option in options if option[0] != OPTION)

@@ -88,16 +88,15 @@ class QuerySource(msgspec.Struct):
     """Whether the keys are compared as bytes, so that another spelling needs a warning."""
     versions_advice: tuple[str, str] | None = None
     """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
-    checked_view: str | None = None
-    """Its name, if it is a table or view in which a change after a lookup needs a warning."""
+    is_followed: bool = False
+    """Whether it is a table whose changes update the results of earlier records, unless the join has AS OF."""
     key_forms: KeyForms = CURRENT_FORMS
     """The forms of the keys that the query computes. All its sources have the same."""
 
     @property
     def has_current_rows(self) -> bool:
-        """Whether it is a described table whose changes update all results, as they would those of a pull query."""
-        reading = self.source.reading
-        return reading is not None and reading.is_table and not reading.is_lookup
+        """See `Reading.has_current_rows`."""
+        return self.source.reading is not None and self.source.reading.has_current_rows
 
     @property
     def is_keyed(self) -> bool:

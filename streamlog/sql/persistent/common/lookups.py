@@ -23,8 +23,10 @@ def combines_rows(node: syntax.Node) -> bool:
     )
 
 
-def looked_up(statement: syntax.Query, is_table: Callable[[str], bool]) -> Iterator[str]:
-    """Yield the names of the tables that a statement joins with a stream."""
+def looked_up(
+    statement: syntax.Query, is_table: Callable[[str], bool], follows_tables: bool
+) -> Iterator[str]:
+    """Yield the names of the tables in which a statement looks up rows. See `QueryOptions.follows_tables`."""
 
     def is_stream(source: syntax.TableReference) -> bool:
         if source.query is None:
@@ -35,6 +37,5 @@ def looked_up(statement: syntax.Query, is_table: Callable[[str], bool]) -> Itera
         if isinstance(query, syntax.Query):
             sources = [query.source, *(join.source for join in query.joins)]
             if query.joins and any(map(is_stream, sources)):
-                yield from (
-                    source.name for source in sources if source.query is None and is_table(source.name)
-                )
+                named = (source for source in sources if source.query is None and is_table(source.name))
+                yield from (source.name for source in named if source.as_of or not follows_tables)

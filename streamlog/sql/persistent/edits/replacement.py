@@ -124,6 +124,7 @@ class Replacement:
         """The columns to rename in the table's topic, by their new names."""
         self.changes_rows = self.is_edited
         conflicts = [*self._column_conflicts(), *self._state_conflicts(), *self._compare_results()]
+        conflicts = self._semantics_conflicts() + conflicts
         self.rebuilds = self._should_rebuild(conflicts)
         is_outdated = self.changes_rows or before.has_earlier_rows
         self.keeps_earlier_rows = after.declared.kind == "TABLE" and is_outdated and not self.rebuilds
@@ -226,10 +227,27 @@ class Replacement:
             self._reject(f"{name} is stored in the topic {old.topic}, as {old.value_format}")
         self._queries = [self._context.planner.query(entry) for entry in (self._before, self._after)]
         old_rules, new_rules = (query.rules for query in self._queries)
-        if old_rules != new_rules and (old.kind == "TABLE" or old.keys != new.keys):
+        if old_rules != new_rules and old.keys != new.keys:
             self._reject(
                 f"the existing rows have semantics={old_rules!r}, and the new query has {new_rules!r}"
             )
+
+    def _semantics_conflicts(self) -> list[Finding]:
+        """Return a conflict if the same input gives a table other rows than before, because of its semantics."""
+        old, new = (
+            (query.rules, query.options.reads_tombstones or not query.options.is_simple)
+            for query in self._queries
+        )
+        planner = self._context.planner
+        dropped = planner.lookups(self._before) - planner.lookups(self._after)
+        starts_following = (
+            dropped and self._after.options.follows_tables > self._before.options.follows_tables
+        )
+        if self._before.declared.kind != "TABLE" or (old == new and not starts_following):
+            return []
+        self.is_edited = self.changes_rows = True
+        self._decision = self._decision._replace(on_change=self._decision.on_change or REBUILD)
+        return [Finding(Kind.CHANGED, "", "its rows were computed with other semantics", (REBUILD,))]
 
     def _column_conflicts(self) -> list[Finding]:
         """Reject changes to the columns that readers cannot follow, and return those that need a rebuild."""

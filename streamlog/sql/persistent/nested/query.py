@@ -19,7 +19,7 @@ from streamlog.sql.functions.types import STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of, with_counts
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
-from streamlog.sql.persistent.catalogue.rules import STANDARD
+from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, STANDARD
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
@@ -55,11 +55,13 @@ class NestedQuery:
     """A validated query that runs continuously. See `SimpleQuery` for the attributes that both have."""
 
     rules = STANDARD
+    options = EARLIER_OPTIONS
     is_ksqldb = False
+    has_simple_form = False
     departures: Sequence[str] = ()
 
     has_simple_layout = False
-    """Whether its records are laid out like those of a simple query, which it would be over an undescribed topic."""
+    """Whether its records are laid out like those of a simple query."""
 
     def __init__(
         self,
@@ -158,7 +160,8 @@ class NestedQuery:
         types = [self.columns[name] for name in names]
         if is_table and len(names) == 1 and not (needs_key or self.has_simple_layout):
             return [], names[0] if types[0].name in _EXACT_KEYS and not types[0].may_have_fractions else None
-        return names if all(type.name in IN_KEYS for type in types) else [], None
+        is_array = self.has_simple_layout and len(names) > 1
+        return names if is_array or all(type.name in IN_KEYS for type in types) else [], None
 
     def keeps_keys(self, cluster: Cluster, target: Declaration) -> bool:
         """Return whether the rows of a table, and so its tombstones, keep their keys in the target table."""

@@ -501,7 +501,7 @@ def _table(rows: NamedRelation) -> Scan | None:
 def _looked_up(rows: NamedRelation, as_of: syntax.Node | None) -> Scan | None:
     """Return the table if a stream that is joined with it gets each row as it was at the time of its record."""
     table = _table(rows)
-    return None if table is None or (table.side.has_current_rows and as_of is None) else table
+    return None if table is None or (table.side.is_followed and as_of is None) else table
 
 
 def _rowtimes(table: _Sources, aliases: Sequence[str], inputs: Sequence[NamedRelation]) -> list[str]:

@@ -1,7 +1,7 @@
 """GROUP BY in a persistent or push query that has no subqueries. `group_states.py` describes the state.
 
-Over a table, a group without rows remains with a count of 0, as in ksqlDB. If the query has an aggregate that
-ksqlDB does not support on tables, such as MAX, the group is deleted instead, as in a pull query.
+Under ksqlDB's rules, NULL in the only grouping column is no group, and a group without rows remains with a count of 0.
+If the query has an aggregate that ksqlDB does not support on tables, such as MAX, that group is deleted all the same.
 """
 
 from __future__ import annotations
@@ -35,11 +35,14 @@ if TYPE_CHECKING:
 class GroupBy:
     """The grouping and aggregation of one query."""
 
-    def __init__(self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool) -> None:
+    def __init__(
+        self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool, is_standard: bool
+    ) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan = plan
         self._rows = rows
         self._is_by_key = is_by_key
+        self._is_standard = is_standard
         self._encode = target.encoder(keeps_zones=True)
         by_name = dict(zip(target.order, plan.selected, strict=True))
         self._values = [
@@ -62,7 +65,7 @@ class GroupBy:
         rows = self._rows
         is_table = isinstance(of, Table)
         is_final = query.emit == "FINAL"
-        is_standard = is_table and deletes_empty_groups(plan)
+        is_standard = is_table and (self._is_standard or deletes_empty_groups(plan))
         types = [plan.rows.check(group).type for group in plan.groups]
         self._states = GroupStates(
             rows,
@@ -80,7 +83,8 @@ class GroupBy:
         key = None
         if not self._is_by_key:  # As in a join, the key is NULL if any part is, and the row is then dropped.
             by = rows.group_key(plan.groups, self._drops_null_keys and len(plan.groups) > 1)
-            key = ColumnFunction(with_null_key(by) if query.is_distinct else by, "group_by")
+            keeps_null = query.is_distinct or (self._is_standard and not self._drops_null_keys)
+            key = ColumnFunction(with_null_key(by) if keeps_null else by, "group_by")
         has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
             of,

@@ -25,7 +25,7 @@ from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.catalogue.rules import KSQLDB
+from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB
 from streamlog.sql.persistent.catalogue.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.explode import exploded, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow
@@ -85,12 +85,14 @@ class SimpleQueryInput(Protocol):
 class SimpleQuery:
     """A validated query that runs continuously."""
 
-    rules = KSQLDB
+    options = EARLIER_OPTIONS
     is_ksqldb = False
     """Whether it is in ksqlDB's dialect; see `Planner.is_ksqldb`."""
+    has_simple_form = True
+    """Whether the simple planner would run it if its joins were lookups and it had no property `semantics`."""
 
     def __init__(
-        self, text: str, query: syntax.Query, source: SimpleQueryInput, parameters: Parameters
+        self, text: str, query: syntax.Query, source: SimpleQueryInput, parameters: Parameters, rules: str
     ) -> None:
         """Plan and validate the query.
 
@@ -104,6 +106,7 @@ class SimpleQuery:
             query = replace(query, group_by=(syntax.Literal("all"),))
             plan = Plan(text, query, source.table, parameters)
         self.query = query
+        self.rules = rules
         self.plan = plan
         self._source = source
         self._parameters = parameters
@@ -147,14 +150,14 @@ class SimpleQuery:
 
     @property
     def departures(self) -> Sequence[str]:
-        """The rules of ksqlDB that can make the result differ from that of a pull query."""
+        """The rules that can make the result differ from that of a pull query."""
         plan = self.plan
         found = []
-        if not self._source.is_table:
+        if not self._source.is_table and not self.options.reads_tombstones:
             found.append(
                 f"the tombstones of a stream are {'ignored' if self._ignores_tombstones else 'passed on'}"
             )
-        if plan.is_grouped and not self.query.is_distinct:
+        if plan.is_grouped and not self.query.is_distinct and self.rules == KSQLDB:
             if len(plan.groups) == 1 and not isinstance(plan.groups[0], syntax.Literal):
                 found.append("a NULL group is ignored")
             if self._source.is_table and not deletes_empty_groups(plan):
@@ -271,7 +274,7 @@ class SimpleQuery:
         groups = self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
-        if self.query.is_distinct:  # A record can lack a key.
+        if self.query.is_distinct or self.rules != KSQLDB:  # A record can lack a key.
             return False
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
@@ -359,7 +362,7 @@ class SimpleQuery:
         elif where is not None:
             of = of.map(_or_none(where), value=flow.schema.type)
         if plan.is_grouped:
-            self.groups = groups = GroupBy(plan, rows, target, is_by_key)
+            self.groups = groups = GroupBy(plan, rows, target, is_by_key, self.rules != KSQLDB)
             results = groups.changes(of)
             if not self._source.is_table and limits_count(query.having):
                 results.node.asks |= {EACH}

@@ -41,7 +41,14 @@ def explained(context: Context, entry: CatalogueEntry) -> list[str]:
     target = entry.target(context.catalogue.find)
     assert target is not None
     drop = f"DROP {target.declared.kind} {target.name} DELETE TOPIC, and create it again"
-    lines = []
+    lines = [
+        f"  {name} is looked up, so its later changes are ignored"
+        for name in sorted(context.planner.lookups(entry))
+    ]
+    if entry.options.is_earlier:
+        lines.append(
+            "stored options: it keeps the semantics, lookups, column types and layout of an earlier release"
+        )
     if entry.earlier_rules:
         remedy = f"run REBUILD {entry.name}"
         if entry.into is not None or target.declared.kind == "STREAM":

@@ -23,16 +23,15 @@ from streamlog.errors import AuthorizationError, StreamlogTimeoutError, UnknownT
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.catalogue.rules import STANDARD
-from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
+from streamlog.sql.persistent.common.lookups import combines_rows
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import (
     Planner,
     can_hold_results,
     is_flat,
+    is_simple,
     parsed_query,
     query_of,
-    sources_of,
 )
 from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
@@ -84,7 +83,7 @@ class _Confirmed(NamedTuple):
 def _skips_updates(entry: CatalogueEntry) -> bool:
     """Return whether an aggregating query writes only the last update of each key in a batch, even if it is looked up."""
     query = query_of(entry)
-    return entry.rules == STANDARD or bool(query.order_by) or not is_flat(query)
+    return not is_simple(entry) or bool(query.order_by) or not is_flat(query)
 
 
 class CatchUp:
@@ -155,11 +154,9 @@ class CatchUp:
         """Return the tables that a query looks up and that are computed from several rows, with those queries."""
         if not _has_join(entry.query or ""):
             return {}
-        query = query_of(entry)
-        names = {source.name for source in sources_of(query) if self._planner.is_table(entry, source)}
         tables = {
             name: [writer for writer in self._planner.feeding([name]) if combines_rows(query_of(writer))]
-            for name in looked_up(query, names.__contains__)
+            for name in sorted(self._planner.lookups(entry))
         }
         return {name: writers for name, writers in tables.items() if writers}
 

@@ -269,5 +269,7 @@ def _described(
     )
     event_time = target.declared.event_time if entry.into is None else None
     keeps_order = is_simple and entry.into is None and not query.joins
-    joined = frozenset(tables[name] for name in looked_up(query, tables.__contains__))
+    joined = frozenset(
+        tables[name] for name in looked_up(query, tables.__contains__, entry.options.follows_tables)
+    )
     return _Query(sources, target.declared.topic, uses_time, keeps_order, event_time, joined)

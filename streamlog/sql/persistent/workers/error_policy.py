@@ -40,6 +40,7 @@ from streamlog.sql.conversions import (
 )
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue.rules import STANDARD
 from streamlog.sql.persistent.catalogue.status import (
     AFTER_FUTURE,
     DROPPED,
@@ -215,7 +216,8 @@ class QueryFaults(Faults):
         if self._skipped or self.nulls:
             self._on_commit(QueryStatus(skipped=self._skipped, nulls=dict(self.nulls)))
         ignored = {name: problem for name, problem in self.nulls.items() if name.startswith(IGNORED)}
-        for warning in null_warnings(ignored) if self._entry is not None else ():
+        has_notice = self._entry is not None and (self._entry.is_ksqldb or self._entry.rules != STANDARD)
+        for warning in null_warnings(ignored) if has_notice else ():
             pitfalls.warn("ksqldb-dialect", self.subject, warning.message, count=0)
         # Unlike a NULL, a changed value looks right to the sinks and consumers, which get no result's warnings.
         changed = {name: problem for name, problem in self.nulls.items() if name.startswith(CHANGED)}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog import pitfalls
 from streamlog.client.reading.compacted_offsets import GapFinder
 from streamlog.record import TopicPartition
-from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
+from streamlog.sql.persistent.common.lookups import combines_rows
 from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.persistent.planner import Planner, query_of, sources_of
 from streamlog.streams.for_sql.deployment import read_committed
@@ -36,7 +36,7 @@ def check_view_versions(cluster: Cluster, planner: Planner, entry: CatalogueEntr
     tables = [source for source in sources_of(query) if planner.is_table(entry, source)]
     timed = {table.name for table in tables if table.as_of is None or not is_clock(table.as_of)}
     streams = {planner.topic_of(source.name) for source in sources_of(query) if source not in tables}
-    for name in sorted(timed.intersection(looked_up(query, {table.name for table in tables}.__contains__))):
+    for name in sorted(timed & planner.lookups(entry)):
         writers = planner.feeding([name])
         if not writers or any(combines_rows(query_of(writer)) for writer in writers):
             continue  # `CatchUp` reports the lookups in aggregates
