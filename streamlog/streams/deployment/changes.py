@@ -48,6 +48,7 @@ class StoreChange(NamedTuple):
             must retract exactly what the old steps have added.
         rearrangement: The conversion of the states, if they need one.
         added: The aggregates that start empty.
+        is_extended: Whether the state would be right if it were not for those.
         removed: The aggregates whose state is dropped.
         grace_ms: The increase of the grace period, which can be negative.
         kept_ms: How long the old version kept its windows.
@@ -66,6 +67,7 @@ class StoreChange(NamedTuple):
     kept_ms: int = 0
     evicted_ms: int = 0
     earlier_grace_ms: int = 0
+    is_extended: bool = False
 
 
 class _Aggregate(NamedTuple):
@@ -127,6 +129,7 @@ def _compare_definitions(
     return change._replace(
         was=was,
         is_safe=change.is_safe and has_same_rows,
+        is_extended=change.is_extended and has_same_rows,
         offers_accept=change.can_accept and can_work and (change.is_safe or not follows),
         grace_ms=sum(_graces(new_last[2] or "")) - sum(_graces(old_last[2] or "")),
         kept_ms=int(min(_keeps(before.arguments), default=0)),
@@ -168,16 +171,19 @@ def _compare_aggregates(
         pair(*([] if is_unnamed else ["name"]), "function")
         added, removed = unpaired()
     affects_others = removed and not parts.hooks.has_independent_aggregates
-    # A new aggregate would retract rows that it has never added.
-    if not sources or (name in parts.retracting and (added or affects_others)):
-        return refused
-    rearrangement = Rearrangement(tuple(map(sources.get, range(len(new)))), not old[0].name, not new[0].name)
-    is_same = rearrangement == Rearrangement(tuple(range(len(old))), not old[0].name, not old[0].name)
     gained, lost = (
         tuple(str(each) if parts.hooks.names_aggregates else each.call for each in some)
         for some in (added, removed)
     )
-    return StoreChange(name, not is_edited, True, True, None if is_same else rearrangement, gained, lost)
+    change = refused._replace(added=gained, removed=lost, is_extended=bool(added) and not is_edited)
+    # A new aggregate would retract rows that it has never added.
+    if not sources or (name in parts.retracting and (added or affects_others)):
+        return change
+    rearrangement = Rearrangement(tuple(map(sources.get, range(len(new)))), not old[0].name, not new[0].name)
+    is_same = rearrangement == Rearrangement(tuple(range(len(old))), not old[0].name, not old[0].name)
+    return change._replace(
+        is_safe=not is_edited, can_accept=True, rearrangement=None if is_same else rearrangement
+    )
 
 
 def _parsed(calls: str, arguments: str) -> list[_Aggregate]:

@@ -6,6 +6,7 @@
     grown:ID     present if the input topic with this ID is known to have gained partitions
     evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
+    outputs:     the version of the steps that has filled each output of a table (see `table_outputs.py`)
     outdated:OUT present if this output topic may have rows that the current steps would not have written
 
 The values are JSON. Add fields only with a default.
@@ -29,6 +30,7 @@ SWAP: Final = "swap:"
 GROWN: Final = "grown:"
 EVICTED: Final = "evicted:"
 BACKFILLS: Final = "backfills:"
+OUTPUTS: Final = "outputs:"
 OUTDATED: Final = "outdated:"
 
 Offsets = dict[str, dict[int, int]]
@@ -117,6 +119,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """By topic ID, the oldest first."""
     upgraded: list[str] = []
     """The topic IDs of the changelogs whose entries are known to have none of the forms in `old_forms`."""
+    accepted: list[str] = []
+    """Until the next start: the new stores that may start empty, and the inputs whose loss a full reset may ignore."""
 
     @property
     def active(self) -> dict[str, StorePart]:
@@ -143,6 +147,8 @@ class Swap(msgspec.Struct, frozen=True):
     """The offsets to commit for repartition topics, whose waiting records the new changelogs include."""
     progress: list[tuple[str, int, int, str]] = []
     """The topic, partition, offset and metadata of further commits, which move stream times."""
+    is_automatic: bool = False
+    """Whether a start has begun the rebuild, so that the next start finishes it."""
 
 
 class Backfill(msgspec.Struct, frozen=True):

@@ -186,13 +186,17 @@ def _outputs(program: ProgramBuilder, stores: Collection[str]) -> dict[str, Outp
     outputs: dict[str, list[OutputPart]] = {}
     for sink in (node for node in program.topology.nodes if node.kind == "to"):
         if tables := [name for name in tables_written_by(sink) if name in stores]:
-            steps = _steps_before(sink, lambda step: step.store is None)
-            steps = [step for step in steps if step.is_table and step.kind != "final"]
-            text = " ".join(f"{step.kind}({_expressions(step)})" for step in steps)
-            part = OutputPart(tables[0], {"steps": checksum(text), **_code(program, steps)})
-            outputs.setdefault(repr(sink), []).append(part)
+            outputs.setdefault(repr(sink), []).append(OutputPart(tables[0], output_code(program, sink)))
     # Several sinks for one topic cannot be told apart.
     return {name: some[0] for name, some in outputs.items() if len(some) == 1}
+
+
+def output_code(program: ProgramBuilder, sink: Node) -> dict[str, str]:
+    """Return the digests of the table steps, and of their functions, between the nearest stores and a sink."""
+    steps = _steps_before(sink, lambda step: step.store is None)
+    steps = [step for step in steps if step.is_table and step.kind != "final"]
+    text = " ".join(f"{step.kind}({_expressions(step)})" for step in steps)
+    return {"steps": checksum(text), **_code(program, steps)}
 
 
 def _expressions(step: Node) -> str:
