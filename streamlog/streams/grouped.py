@@ -47,8 +47,8 @@ class Grouped(SuggestsNames, Generic[K, V]):
 
         Args:
             windows: `tumbling("1m")`, `hopping("1m", advance="10s")`, `session("30m")` or `sliding("1m")`.
-            late: A topic for records that arrive after their windows have closed. By default they are dropped
-                and counted, with one warning.
+            late: A topic for records that arrive after their windows have closed. With it, a window closes at
+                its end, unless it has a grace period.
 
         Raises:
             ConfigError: `windows` is invalid, or a table is grouped.

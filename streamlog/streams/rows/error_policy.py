@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 CLOCK_SKEW_MS: Final = 300_000
 """A stream time that is further ahead of the wall clock comes from a wrong clock."""
+READ_RECORDS: Final = 100
 _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 
 
@@ -64,6 +65,8 @@ class Faults:
         self.log = LimitedLog("streamlog.streams", self.subject, runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
         self.dead_letters = dead_letters
+        self.late_topic: str | None = None
+        """The topic for the records that are late under a default limit. The engine sets it."""
         self.limits = OutputLimits(cluster, self._stops)
         self._letter_topic = (
             None if dead_letters is None else LetterTopic(cluster, dead_letters, STREAMS_PREFIX)
@@ -80,7 +83,7 @@ class Faults:
         """The number of records that arrived after all their windows had closed."""
         self.has_matched: dict[object, bool] = {}
         """For each join with a table that has got records, whether any of them has found a row."""
-        self._dropped_late: dict[str, tuple[int, int, int]] = {}
+        self._dropped_late: dict[str, tuple[int, int, int, str | None]] = {}
         """The number of late records that the current batch has dropped, and the stream time, by step."""
 
     def start_batch(self) -> None:
@@ -92,11 +95,12 @@ class Faults:
         """Note that the current batch has been committed."""
         self.culprits.clear()
         self.log.flush_if_due()
-        for windows, (count, stream_ms, grace_ms) in self._dropped_late.items():
+        for windows, (count, stream_ms, grace_ms, topic) in self._dropped_late.items():
             message = (
-                f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
-                f"already {stream_ms} ms"
+                f"{'dropped' if topic is None else 'set aside'} {plural(count, 'record')} that arrived too late for "
+                f"{windows}: stream time is already {stream_ms} ms"
             )
+            message += "" if topic is None else f". They are in the topic {topic!r}"
             remedy = self.late_remedy
             if self.is_in_future(stream_ms - grace_ms):  # a grace period that grows moves stream time
                 message += f" ({format_time(stream_ms)}), because a record had a time in the future"
@@ -227,12 +231,24 @@ class Faults:
     def drop(self, count: int) -> None:
         self.dropped += count
 
-    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool, grace_ms: int = 0) -> None:
-        """Count late records. Unless `are_kept` (they go to a `late=` topic), warn once the batch is committed."""
+    def drop_late(self, count: int, windows: str, stream_ms: int, topic: str | None, grace_ms: int = 0) -> None:
+        """Count late records. Unless they go to a `topic` of the program's choice, warn once the batch is committed."""
         self.late += count
-        if self.warns_of_late and not are_kept:
+        if self.warns_of_late and topic in (None, self.late_topic):
             count += self._dropped_late.get(windows, (0,))[0]
-            self._dropped_late[windows] = count, stream_ms, grace_ms
+            self._dropped_late[windows] = count, stream_ms, grace_ms, topic
+
+    def read(self, places: Sequence[tuple[TopicPartition, int]]) -> list[Record]:
+        """Read the records at some offsets, which ascend within each partition."""
+        records: dict[tuple[TopicPartition, int], Record] = {}
+        last_offsets = dict(places)
+        for tp, offset in places:
+            if (tp, offset) not in records:
+                log = self._cluster.topic(tp.topic)[tp.partition]
+                count = min(last_offsets[tp] - offset + 1, READ_RECORDS)
+                some = log.read(offset, count, isolation_level="read_uncommitted")
+                records |= {(tp, record.offset): original_of(record) for record in some}
+        return [records[place] for place in places]
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""

@@ -26,6 +26,7 @@ from streamlog.streams.rows.topology import (
     SourceNode,
     Subtopology,
     reached,
+    reads_values,
 )
 
 
@@ -93,6 +94,7 @@ class Timing:
     ) -> None:
         """Analyze a plan. `sorted_topics` are repartition topics that an earlier plan has partly read by time."""
         self.plans, self.links = plans, links
+        self.reads_values = reads_values(nodes)
         self.readers = {topic: plan for plan in plans for topic in plan.sources}
         self.moves = {topic: move for plan in plans for move, topic in plan.sends.items()}
         self.rules: dict[str, TimeRule] = {}

@@ -26,6 +26,7 @@ from zlib import crc32
 import msgspec
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.lateness import choose_limits
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -88,6 +89,12 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
     make_on_disk: Callable[[DiskRegion], AnyStore] | None = None
     """Replaces `make` if the application keeps its state on disk."""
+    is_lasting: bool = False
+    """Whether its windows are kept as long as their input, instead of for `keep_ms`. See `lateness.py`."""
+    is_unlimited: bool = False
+    """Whether, in addition, all later steps can take an update of any of its windows."""
+    accepting: Windows | None = None
+    """Its windows, with the grace period that applies."""
 
     @property
     def keep_ms(self) -> int | None:
@@ -162,6 +169,10 @@ class Node:
         """Whether it relies on the values of its rows being equal to the bytes that they were read from."""
         self.has_stream_time = store is not None and store.keep_ms is not None
         """Whether stream time decides which records it accepts."""
+        self.has_grace = True
+        """Whether the program has chosen which records are late, and so may drop them."""
+        self.can_wait = True
+        """Whether its default limit is extended for the records that exist at the first start."""
         self.only_expires = False
         """Whether its stream time only expires state, unless it holds results."""
         self.idle_ms: int | None = None
@@ -359,12 +370,13 @@ class Topology:
         return plans
 
     def choose_table_logs(self) -> None:
-        """Set the requirements of all nodes, and decide which tables are restored from their topic.
+        """Set the requirements and limits of all nodes, and decide which tables are restored from their topic.
 
         A table needs a changelog if it is repartitioned, or if its old values are used. Compaction removes those
         from its topic while the application is stopped.
         """
         self._demand()
+        choose_limits(self.nodes, children_of(self.nodes))
         for spec, node in self.stores.values():
             if spec.table_topic is not None:
                 topic = None if OLDS in node.wanted else node.parents[0].topic

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from copy import copy
 from datetime import tzinfo
 from operator import sub
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from streamlog._native import speedups
 from streamlog.config.durations import Duration, duration_ms, format_duration, parse_duration
@@ -28,6 +28,9 @@ from streamlog.errors.wording import invalid_argument
 from streamlog.streams.rows.batch import running_max
 from streamlog.values.calendars import DAY_MS, Calendar
 from streamlog.values.zones import zone_of
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 _SIZES: Final = {"DAY": "1d", "WEEK": "1w", "MONTH": "1mo"}
 
@@ -38,7 +41,10 @@ class Windows:
     size_ms: int
     grace_ms: int
     keep_ms: int
-    """The time after its start for which a window can be read from the store."""
+    """The time after its start for which a window stays in the store, or in memory if it is lasting."""
+    has_grace = True
+    has_keep = True
+    """Whether the program has chosen these. `lateness.py` describes what applies otherwise."""
     calendar: Calendar | None = None
     merges = False
     """Whether a record can merge two windows into one, as it does with sessions."""
@@ -50,6 +56,17 @@ class Windows:
     def closes_ms(self, end_ms: int) -> int:
         """Return the stream time at which a window with this end stops accepting records."""
         return end_ms + self.grace_ms
+
+    @property
+    def longest_grace_ms(self) -> int:
+        """The grace period with which a window accepts records for as long as `keep_ms` keeps it."""
+        return max(self.grace_ms, self.keep_ms - self.size_ms)
+
+    def with_grace(self, grace_ms: int) -> Self:
+        """Return windows with the same bounds and another grace period."""
+        other = copy(self)
+        other.grace_ms = grace_ms
+        return other
 
 
 class WindowValue(NamedTuple):
@@ -105,12 +122,6 @@ class TimeWindows(Windows):
     def close_of(self, start_ms: int) -> int:
         """Return the stream time at which the window with this start closes."""
         return self.closes_ms(self.end_ms(start_ms))
-
-    def with_grace(self, grace_ms: int) -> TimeWindows:
-        """Return windows with the same bounds and another grace period."""
-        other = copy(self)
-        other.grace_ms = grace_ms
-        return other
 
 
 class CalendarWindows(TimeWindows):
@@ -285,10 +296,21 @@ def grace_of(grace: object, grace_ms: Duration | None) -> int:
     return 0 if grace is None and grace_ms is None else duration_ms(grace, "grace", grace_ms)
 
 
+def keep_of(keep: object) -> int:
+    """Return the retention in milliseconds, which defaults to a day."""
+    return DAY_MS if keep is None else duration_ms(keep, "keep")
+
+
+def note_choices(windows: Windows, grace: object, grace_ms: object, keep: object) -> None:
+    """Record which of these arguments the program has given."""
+    windows.has_grace = grace is not None or grace_ms is not None
+    windows.has_keep = keep is not None
+
+
 def tumbling(
     size: object = None,
     grace: object = None,
-    keep: object = "1d",
+    keep: object = None,
     *,
     size_ms: Duration | None = None,
     grace_ms: Duration | None = None,
@@ -299,8 +321,10 @@ def tumbling(
     Args:
         size: The length of each window, as a `timedelta` or a string such as `"1m"`. `"1w"` is a calendar week
             from Monday, and `"1mo"` a calendar month.
-        grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
-        keep: How long after its end a window can be read from the store.
+        grace: How long after its end a window still accepts out-of-order records. By default it accepts them
+            for as long as it is kept, or until its end if it has a final result.
+        keep: How long after its end a window can be read from the store. By default it is kept as long as its
+            input, and at least a day.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
         timezone: For the sizes `"1d"`, `"1w"` and `"1mo"`, the zone at whose midnight the windows start, as a
@@ -312,11 +336,15 @@ def tumbling(
     Raises:
         ConfigError: A duration or the time zone is invalid.
     """
+    limits = grace_of(grace, grace_ms), keep_of(keep)
+    windows: TimeWindows
     if timezone is not None or (isinstance(size, str) and size.endswith(("w", "mo"))):
-        calendar = _calendar_of(size, size_ms, timezone)
-        return CalendarWindows(calendar, grace_of(grace, grace_ms), duration_ms(keep, "keep"), from_end=True)
-    wide = duration_ms(size, "size", size_ms, least_ms=1)
-    return TimeWindows(wide, wide, grace_of(grace, grace_ms), duration_ms(keep, "keep"), from_end=True)
+        windows = CalendarWindows(_calendar_of(size, size_ms, timezone), *limits, from_end=True)
+    else:
+        wide = duration_ms(size, "size", size_ms, least_ms=1)
+        windows = TimeWindows(wide, wide, *limits, from_end=True)
+    note_choices(windows, grace, grace_ms, keep)
+    return windows
 
 
 def _calendar_of(size: object, size_ms: Duration | None, timezone: object) -> Calendar:
@@ -339,7 +367,7 @@ def hopping(
     size: object = None,
     advance: object = None,
     grace: object = None,
-    keep: object = "1d",
+    keep: object = None,
     *,
     size_ms: Duration | None = None,
     advance_ms: Duration | None = None,
@@ -350,8 +378,10 @@ def hopping(
     Args:
         size: The length of each window, as a `timedelta` or a string such as `"1m"`.
         advance: The time between the starts of consecutive windows. It must not exceed `size`.
-        grace: How long after its end a window still accepts out-of-order records. Defaults to 0.
-        keep: How long after its end a window can be read from the store.
+        grace: How long after its end a window still accepts out-of-order records. By default it accepts them
+            for as long as it is kept, or until its end if it has a final result.
+        keep: How long after its end a window can be read from the store. By default it is kept as long as its
+            input, and at least a day.
         size_ms: The size in milliseconds, as an alternative to `size`.
         advance_ms: The interval in milliseconds, as an alternative to `advance`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
@@ -362,10 +392,12 @@ def hopping(
     Raises:
         ConfigError: A duration is invalid, or `advance` exceeds `size`.
     """
-    return TimeWindows(
+    windows = TimeWindows(
         duration_ms(size, "size", size_ms, least_ms=1),
         duration_ms(advance, "advance", advance_ms, least_ms=1),
         grace_of(grace, grace_ms),
-        duration_ms(keep, "keep"),
+        keep_of(keep),
         from_end=True,
     )
+    note_choices(windows, grace, grace_ms, keep)
+    return windows

@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog import pitfalls
@@ -43,6 +44,7 @@ from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.empty_results import explain_empty_results
 from streamlog.streams.running.held_results import check_held_results
+from streamlog.streams.running.late_topic import make_late_topic
 from streamlog.streams.running.lookups import assign_lookups, lookup_contexts
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.planning import checked_deployment, plan_topology
@@ -69,6 +71,7 @@ from streamlog.streams.tasks.restoration import restore
 from streamlog.streams.tasks.task import Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
 from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
+from streamlog.streams.tasks.window_archive import archive_file
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -143,6 +146,8 @@ class Engine:
         self.faults = program.hooks.faults or Faults(
             cluster, program.name, options.on_error, options.dead_letters
         )
+        # A push query has no name, and a rebuild must not repeat what the application has set aside.
+        self.faults.late_topic = f"{program.name}-late" if self.faults.application and until is None else None
         self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
@@ -595,6 +600,7 @@ class Engine:
                 self._traffic.profile.timed,
                 self._resent,
                 self._lookups,
+                partial(archive_file, self.cluster, self.program.options.state_dir),
             )
             self.restoring = task
             task.time.before_restoring(inputs[key].values())
@@ -605,6 +611,8 @@ class Engine:
             for name, fold in task.folds.items():
                 if fold.spec.windows:
                     fold.store.restore_eviction(evictions.get(name), task.partition)
+            for name, time in task.first_halves.items():
+                time.closed_ms = max([time.closed_ms, *evictions.get(name, {}).values()])
             task.stream_ms = task.committed_ms = max(task.stream_ms, *task.time.input_ms.values())
             for timer in task.timers:
                 timer.restore(inputs[key].values(), self.wall_ms())
@@ -693,6 +701,8 @@ class Engine:
 
     def _send(self, producer: Any) -> None:
         if new := {send.topic for task in self.tasks.values() for send in task.sends} - self._known_topics:
+            if self.faults.late_topic in new:
+                make_late_topic(self.cluster, self.faults.late_topic, self.program.topology.inputs)
             make_computed_outputs(self.program, self.cluster, self.plans, new)
             self._known_topics |= new
         timing = self._timing

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from contextlib import closing
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.reading.log_follower import LogFollower
@@ -35,6 +35,7 @@ from streamlog.streams.tasks.store_signatures import check_meaning
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task import new_store
 from streamlog.streams.tasks.watermarks import clock_key
+from streamlog.streams.tasks.window_archive import archive_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -238,7 +239,8 @@ class Replicas:
 
     def _new_replica(self, tp: TopicPartition) -> Replica:
         open_disk = None if self._disks is None else self._disks.open
-        return Replica(self._spec, new_store(self._spec, open_disk), tp)
+        open_archive = partial(archive_file, self.cluster, self._program.options.state_dir)
+        return Replica(self._spec, new_store(self._spec, open_disk, open_archive), tp)
 
     def _is_upgraded(self) -> bool:
         manifest = read_recorded(self.cluster, self._program.name).manifest

@@ -121,9 +121,7 @@ class Scheduler:
         }
         for topic in self._skipping:
             watermarks[topic] = self._advance(topic, upstream.partitions(topic), wall_ms, timeouts)
-        highest_ms = (
-            highest_times(state.progress for state in self._states.values()) if timing.skips_idle else {}
-        )
+        highest_ms = highest_times(state.progress for state in self._states.values())
         taken: dict[TopicPartition, TakenRecords] = {}
         for plan in timing.plans:
             if plan in timing.merged:
@@ -146,8 +144,9 @@ class Scheduler:
                     task.time.input_ms[tp.topic] = buffers[tp].time_ms
                     inputs[tp.topic] = upstream.input(tp.topic, self._state(tp, {}))
                 task.time.prepare(inputs, wall_ms, timeouts)
-                if highest_ms:
-                    task.time.follow(highest_ms)
+                task.time.watermarks, task.time.highest_ms = watermarks, highest_ms
+                if timing.skips_idle and highest_ms:
+                    task.time.follow()
         if timing.followed:
             self._writers.log_stalls(
                 timing.followed, max(buffer.time_ms for buffer in buffers.values()), wall_ms

@@ -23,6 +23,7 @@ from streamlog.streams.steps.joins.join_keys import KeyEncoder
 from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
+from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.values.keys import plain_forms, written_key
 from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
@@ -221,8 +222,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                             (key, self._window(*state)) for state in self._states(store, key, windows)
                         )
                 continue
-            for start_ms, entries in sorted(store.windows.items()):
-                for key, state in list(entries.committed.items()):
+            for start_ms, entries in store.committed_windows():
+                for key, state in list(entries.items()):
                     yield key, self._window((start_ms, windows.end_ms(start_ms)), state)
 
     def _window(self, span: tuple[int, int], state: Any) -> WindowValue:
@@ -230,8 +231,6 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
     def windows(self, key: object, since: object = None, until: object = None) -> list[WindowValue]:
         """Return the windows of a key, sorted by their start time.
-
-        A warning is logged if windows in the given range have been evicted.
 
         Args:
             key: The key, either as a value or as its stored bytes.
@@ -243,7 +242,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             The `start_ms`, `end_ms` and `value` of each window.
 
         Raises:
-            ConfigError: The store is not windowed.
+            ConfigError: The store is not windowed, or has evicted windows in the given range.
         """
         windows = self._spec.windows
         if windows is None:
@@ -261,7 +260,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 self._window(span, state)
                 for stored in encodings
                 for store in stores
-                for span, state in self._states(store, stored, windows)
+                for span, state in self._states(store, stored, windows, low or 0, high)
                 if (low is None or span[0] >= low) and (high is None or span[0] < high)
             ]
         )
@@ -272,35 +271,41 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
     def _check_range(
         self, keys: tuple[bytes, ...], windows: Windows, low: int | None, found: list[WindowValue]
     ) -> None:
-        """Warn if a range begins among the evicted windows or, without a beginning, has no others."""
+        """Raise if a range begins among the evicted windows or, without a beginning, has no others."""
 
         def last_evicted_ms(stores: list[Any]) -> int:
+            if not any(store.has_evicted or isinstance(store, KeyWindowStore) for store in stores):
+                return -1
             own = [store for store in stores if any(self._states(store, key, windows) for key in keys)]
             times = [
-                _last_evicted_ms(store, windows)
+                _last_evicted_ms(store, self._spec)
                 for store in own or stores
                 if store.has_evicted
                 or (isinstance(store, KeyWindowStore) and any(map(store.has_expired, keys)))
             ]
             return max(times, default=-1)
 
-        last_ms = min([self._read(last_evicted_ms), *(window.start_ms - 1 for window in found)])
+        last_ms = self._read(last_evicted_ms)
+        if not self._spec.is_lasting:  # otherwise an old window outlasts later ones if it has had a late record
+            last_ms = min([last_ms, *(window.start_ms - 1 for window in found)])
         if last_ms < 0:
             return
         start_ms = windows.starts(last_ms)[-1] if isinstance(windows, TimeWindows) else last_ms
         if (not found) if low is None else low <= start_ms:
-            message = (
-                f"the requested range lacks the evicted windows, which start up to {format_time(start_ms)}"
-            )
-            pitfalls.warn(
-                "windows-evicted", f"{self._program.subject}, store {self._spec.name!r}", message, count=0
+            raise ConfigError(
+                f"store {self._spec.name!r} has evicted windows that start up to {format_time(start_ms)}, so the "
+                "requested range is incomplete. Pass since=store.kept_since_ms, or increase keep= and rebuild the "
+                f"store with app.reset({self._spec.name!r})",
+                option="since",
+                value=low,
+                allowed="store.kept_since_ms or later",
             )
 
     @property
     def kept_since_ms(self) -> int:
         """The start time from which all windows are retained. Earlier windows may have expired."""
-        windows = self._spec.windows
-        times = self._read(lambda stores: [_last_evicted_ms(store, windows) for store in stores if windows])
+        spec = self._spec
+        times = self._read(lambda stores: [_last_evicted_ms(store, spec) for store in stores if spec.windows])
         return max(times, default=-1) + 1
 
     def written(
@@ -323,46 +328,53 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         """
         windows = self._spec.windows
 
+        def chosen(keys: Iterable[bytes]) -> list[bytes]:
+            if end == start + b"\0":
+                return [start]
+            return [key for key in list(keys) if key >= start and (end is None or key < end)]
+
         def select(store: Store) -> list[tuple[bytes, Any]]:
-            chosen = [start]
-            if end != start + b"\0":
-                chosen = [key for key in self._keys(store) if key >= start and (end is None or key < end)]
+            committed = store.entries.committed
             if windows is None:
-                committed = store.entries.committed
-                return [(key, state) for key in chosen if (state := committed.get(key)) is not None]
-            has_span = isinstance(windows, KeyWindows)
-            return [
-                (span_key(key, span) if has_span else windowed_key(key, span[0]), state)
-                for key in chosen
-                for span, state in self._states(store, key, windows)
-                if span[0] >= since_ms and (until_ms is None or span[0] < until_ms)
-            ]
+                return [(key, state) for key in chosen(committed) if (state := committed.get(key)) is not None]
+            if isinstance(windows, KeyWindows):
+                return [
+                    (span_key(key, span), state)
+                    for key in chosen(committed)
+                    for span, state in self._states(store, key, windows)
+                    if span[0] >= since_ms and (until_ms is None or span[0] < until_ms)
+                ]
+            by_key: dict[bytes, list[tuple[bytes, Any]]] = {}
+            for start_ms, entries in store.committed_windows(since_ms, _last_start_ms(until_ms)):
+                for key in chosen(entries):
+                    if (state := entries.get(key)) is not None:
+                        by_key.setdefault(key, []).append((windowed_key(key, start_ms), state))
+            return [pair for pairs in by_key.values() for pair in pairs]
 
         found = self._read(lambda stores: [pair for store in stores for pair in select(store)])
         return [key for key, _ in found], copied_column(self._results([state for _, state in found]))
 
-    def _keys(self, store: Store) -> list[bytes]:
-        if self._spec.windows is None or isinstance(self._spec.windows, KeyWindows):
-            return list(store.entries.committed)
-        return list(
-            dict.fromkeys(key for window in list(store.windows.values()) for key in list(window.committed))
-        )
-
-    def _states(self, store: Store, key: bytes, windows: Windows) -> Iterable[tuple[tuple[int, int], Any]]:
-        """Return the start and end time and the state of each window of a key."""
+    def _states(
+        self, store: Store, key: bytes, windows: Windows, since_ms: int = 0, until_ms: int | None = None
+    ) -> Iterable[tuple[tuple[int, int], Any]]:
+        """Return the start and end time and the state of each window of a key, at least within a range of starts."""
         if isinstance(windows, KeyWindows):
             aggregates = self._program.aggregates[self._spec.name]
             return windows.found(store.entries.committed.get(key) or [], aggregates).items()
         return [
-            ((start_ms, windows.end_ms(start_ms)), entries.committed[key])
-            for start_ms, entries in list(store.windows.items())
-            if key in entries.committed
+            ((start_ms, windows.end_ms(start_ms)), state)
+            for start_ms, entries in store.committed_windows(since_ms, _last_start_ms(until_ms))
+            if (state := entries.get(key)) is not None
         ]
 
 
-def _last_evicted_ms(store: Store, windows: Windows) -> int:
+def _last_start_ms(until_ms: int | None) -> int:
+    return UNLIMITED if until_ms is None else until_ms - 1
+
+
+def _last_evicted_ms(store: Store, spec: StoreSpec) -> int:
     """Return the last start of a window that one partition may have evicted."""
-    return max(store.now_ms - windows.keep_ms, store.evicted_ms)
+    return max(-1 if spec.is_lasting else store.now_ms - (spec.keep_ms or 0), store.closed_ms)
 
 
 def _limit_ms(given: object, windows: Windows) -> int:

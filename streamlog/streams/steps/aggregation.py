@@ -65,9 +65,8 @@ def add_aggregation(
         key_format.numbers = numbers
         key_format.key_shape = partial(key_shape, key, of.value_format)
         key_format.key_type = partial(result_type, key.given, of)
-    spec = AggregationSpec(
-        aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
-    )
+    store_spec = StoreSpec(name, format, key_format, windows)
+    spec = AggregationSpec(aggregates, key, late, store_spec, start, counter, numbers)
     program.aggregates[name] = aggregates
     program.results[name] = aggregates.results
     if late is not None:
@@ -104,6 +103,7 @@ def add_aggregation(
             arguments=", ".join(filter(None, [aggregates.arguments, described(counter=counter)])),
         )
     )
+    first.has_grace = last.has_grace = windows is None or windows.has_grace or late is not None
     program.result_encodings[last] = partial(result_encoding, aggregates, of.value_format)
     program.result_types[last] = partial(reduced_type, aggregates, of)
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
@@ -141,7 +141,7 @@ def _first_node(
     parent: Node, spec: AggregationSpec, is_table: bool, is_net: bool, open: Callable[[Task], Operate]
 ) -> Node:
     """Return the node of the first half, which runs before any repartitioning."""
-    detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
+    detail = ", ".join(str(part) for part in (spec.key, spec.store.windows) if part is not None)
     modifies = spec.aggregates.modifies or (spec.key is not None and spec.key.modifies)
     arguments = described(
         key=None if spec.key is None else spec.store.key_format,

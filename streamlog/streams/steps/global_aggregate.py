@@ -17,15 +17,17 @@ import msgspec
 
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.formats import Tagged, written
+from streamlog.streams.rows.formats import Tagged
 from streamlog.streams.rows.key_numbers import KeyNumbers
-from streamlog.streams.rows.records import ChangelogRecords, OutputRecords
+from streamlog.streams.rows.lateness import ENDLESS_MS
+from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.topology import EACH, OLDS, Node, RepartitionNode, StoreSpec
 from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
-from streamlog.streams.steps.partials import Read, RowPartial, WindowPartials, part_of
+from streamlog.streams.steps.late_records import Read, has_input_records, report_late
+from streamlog.streams.steps.partials import RowPartial, WindowPartials, part_of
 from streamlog.streams.tasks.store import stored_keys, times_of, windowed_key
 from streamlog.streams.tasks.stream_time import StreamTime
 
@@ -39,7 +41,6 @@ class AggregationSpec(msgspec.Struct, frozen=True, eq=False):
     aggregates: Aggregates
     key: ColumnFunction | None
     """The grouping key, or None to use the record's key."""
-    windows: Windows | None
     late: str | None
     """The topic for late records."""
     store: StoreSpec
@@ -48,6 +49,11 @@ class AggregationSpec(msgspec.Struct, frozen=True, eq=False):
     counter: int | None = None
     """For a table, the position of an aggregate that counts rows. A group is deleted when that reaches 0."""
     key_numbers: KeyNumbers | None = None
+
+    @property
+    def windows(self) -> Windows | None:
+        """The windows, with the grace period that applies once the topology is planned."""
+        return self.store.accepting or self.store.windows
 
 
 def needs_each(nodes: Sequence[Node], aggregation: Node) -> bool:
@@ -74,8 +80,8 @@ class GlobalAggregate:
             is_repartitioned = isinstance(parent := node.parents[0], RepartitionNode) and not parent.is_inline
             is_final = any(other.kind == "final" and node in other.parents for other in task.plan.nodes)
             self._open_ms = open_time_ms(spec.windows)
-            if is_repartitioned and not is_final:
-                self._open_ms = spec.windows.mutable_ms
+            if is_repartitioned and not is_final and node.has_grace:
+                self._open_ms = ENDLESS_MS if spec.store.is_unlimited else spec.windows.mutable_ms
 
     def __call__(self, given: Sequence[Any]) -> RowBatch:
         if not self._is_sampled and self._spec.key_numbers is not None:
@@ -85,7 +91,7 @@ class GlobalAggregate:
             return self._take_parts(given)
         aggregates, singles = self._spec.aggregates, list(given)
         if self._spec.windows is not None:
-            singles = in_time(self._task, self._spec, singles, self._store, self._open_ms)
+            singles = in_time(self._task, self._spec, self._node, singles, self._store, self._open_ms)
         if self._emits_each or not (aggregates.commutes or all(single.removed is None for single in singles)):
             return self._take_singles(singles)
         by_window: dict[int | None, list[RowPartial]] = {}
@@ -197,7 +203,12 @@ def open_time_ms(windows: TimeWindows) -> int:
 
 
 def in_time(
-    task: Task, spec: AggregationSpec, singles: Sequence[RowPartial], time: StreamTime, open_ms: int
+    task: Task,
+    spec: AggregationSpec,
+    node: Node,
+    singles: Sequence[RowPartial],
+    time: StreamTime,
+    open_ms: int,
 ) -> list[RowPartial]:
     """Advance stream time, and remove from each row the windows that started at least `open_ms` earlier.
 
@@ -210,32 +221,31 @@ def in_time(
         now_ms = time.observe(single.timestamp)
         if open_ms:
             oldest_ms = now_ms - open_ms
-            if time.evicted_ms >= 0:  # a longer retention does not bring their state back
-                oldest_ms = max(oldest_ms, time.evicted_ms)
         else:  # `FinalWindows` close at their start, which is also the timestamp of their rows.
             oldest_ms = time.now_ms if uneven is None else uneven.last_closed(now_ms)
+        if time.closed_ms >= 0 and oldest_ms < time.closed_ms:
+            oldest_ms = time.closed_ms
         if not starts or starts[0] <= oldest_ms:
             single.starts = [start for start in starts if start > oldest_ms]
         if single.starts:
             kept.append(single)
         else:
-            late.append(single.read or (single.key, None, single.timestamp))
-    if late:
-        report_late(task, spec, late)
+            late.append(single)
+    report_late_singles(task, spec, node, late)
     return kept
 
 
-def read_at(rows: RowBatch, index: int) -> Read:
-    """Return a row as a record: the original bytes if they are unchanged, or else its encoded value."""
-    value = rows.shown[index] if rows.encoded is None else rows.encoded[index]
-    return rows.keys[index], None if value is None else written(value), rows.timestamps[index]
+def report_late_singles(task: Task, spec: AggregationSpec, node: Node, late: Sequence[RowPartial]) -> None:
+    """Report rows that are too late for all their windows."""
+    if late:
+        reads = [single.read or (single.key, None, single.timestamp) for single in late]
+        report_late_reads(task, spec, node, reads, [single.order for single in late])
 
 
-def report_late(task: Task, spec: AggregationSpec, records: Sequence[Read]) -> None:
-    """Count late records, and write them to the topic for late records if there is one."""
+def report_late_reads(
+    task: Task, spec: AggregationSpec, node: Node, reads: Sequence[Read], order: Sequence[int]
+) -> None:
+    """Call `report_late` for one of the halves of an aggregation."""
     stream_ms = max(task.stream_ms, getattr(task.stores.get(spec.store.name), "next_now_ms", -1))
-    grace_ms = 0 if spec.windows is None else spec.windows.grace_ms
-    task.faults.drop_late(len(records), repr(spec.windows), stream_ms, spec.late is not None, grace_ms)
-    if spec.late is not None:
-        keys, values, timestamps = (list(column) for column in zip(*records, strict=True))
-        task.sends.append(OutputRecords(spec.late, keys, values, timestamps))
+    positions = order if has_input_records(node) else None
+    report_late(task, node, stream_ms, reads, positions, spec.late, spec.store.windows)

@@ -98,7 +98,7 @@ class GroupRowsStep(UpdatingStep):
         now_ms, ends = self.store.now_ms, lifetime.until is not None and (is_table or len(self._inputs) == 1)
         oldest_ms = -1 if late_ms is None or is_table else now_ms - late_ms
         changes: Changes = {}
-        late = 0
+        are_late: list[bool] = []
         for group, member, timestamp in zip(
             groups, map(GroupRow, ids, values, deadlines), rows.timestamps, strict=True
         ):
@@ -108,13 +108,15 @@ class GroupRowsStep(UpdatingStep):
                 )
             else:
                 is_late = timestamp < oldest_ms or (ends and member.deadline_ms < now_ms)
+            are_late.append(is_late)
             if is_late:
-                late += 1
-            elif group in changes:
+                continue
+            if group in changes:
                 changes[group][member.id] = member
             else:
                 changes[group] = {member.id: member}
-        self.report_late(late)
+        if True in are_late:
+            self.report_late(rows.where(are_late))
         if is_table:
             self._find_olds(side, changes)
         return changes

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.topology import OLDS, Node
 from streamlog.streams.rows.typedefs import AggregateState, Value
-from streamlog.streams.steps.global_aggregate import AggregationSpec, report_late
+from streamlog.streams.steps.global_aggregate import AggregationSpec, report_late_singles
 from streamlog.streams.steps.partials import RowPartial
 from streamlog.streams.steps.sessions import KeyWindows, Span, session, span_key
 from streamlog.streams.tasks.stream_time import UNLIMITED
@@ -43,6 +43,7 @@ class AggregateByKey:
         assert isinstance(spec.windows, KeyWindows)
         self._spec = spec
         self._task = task
+        self._node = node
         self._windows = spec.windows
         self._aggregates = spec.aggregates
         self._store: KeyWindowStore = task.store(spec.store)
@@ -54,15 +55,11 @@ class AggregateByKey:
         store = self._store
         timestamps = [single.timestamp for single in singles]
         times = store.times_at(timestamps)
-        late = [
-            single.read or (single.key, None, single.timestamp)
-            for single in self._add_all(singles, timestamps, times)
-        ]
+        late = self._add_all(singles, timestamps, times)
         store.observe(max(timestamps))
         self._finish()
         self._store.write()
-        if late:
-            report_late(self._task, self._spec, late)
+        report_late_singles(self._task, self._spec, self._node, late)
         updates, self._updates = self._updates, []
         updates = [
             update for update in (updates if self._emits_each else _net(updates)) if _is_change(update)

@@ -14,6 +14,7 @@ from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.late_records import report_late_rows
 from streamlog.streams.tasks.deadlines import FOREVER, Deadlines
 from streamlog.streams.tasks.store import Store
 
@@ -114,12 +115,11 @@ class KeyedStep:
         if min(deadlines) >= times[-1]:
             return rows, deadlines
         is_kept = [deadline >= time for deadline, time in zip(deadlines, times, strict=True)]
-        self.report_late(is_kept.count(False))
+        self.report_late(rows.where([not keeps for keeps in is_kept]))
         return rows.where(is_kept), [time for time, keeps in zip(deadlines, is_kept, strict=True) if keeps]
 
-    def report_late(self, count: int) -> None:
-        if count:
-            self.task.faults.drop_late(count, repr(self.node), self.store.next_now_ms, False)
+    def report_late(self, rows: RowBatch) -> None:
+        report_late_rows(self.task, self.node, self.store.next_now_ms, rows)
 
 
 class UpdatingStep(KeyedStep):

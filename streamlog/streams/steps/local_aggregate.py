@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import compress, repeat
-from typing import TYPE_CHECKING, Any, Final
+from operator import sub
+from typing import TYPE_CHECKING, Any, Final, cast
 
-from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.batch import RowBatch, has_none, running_max
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.group_reduce import LISTS, MAX, number_keys, reduce_groups
@@ -25,13 +26,8 @@ from streamlog.streams.rows.typedefs import Key
 from streamlog.streams.rows.windows import FinalWindows, Share, TimeWindows, share_out
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.steps.evaluation import all_computed
-from streamlog.streams.steps.global_aggregate import (
-    AggregationSpec,
-    in_time,
-    open_time_ms,
-    read_at,
-    report_late,
-)
+from streamlog.streams.steps.global_aggregate import AggregationSpec, in_time, open_time_ms, report_late_reads
+from streamlog.streams.steps.late_records import Read, has_input_records, read_at
 from streamlog.streams.steps.partials import NO_WINDOW, RowPartial, WindowPartials, merged
 from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
@@ -112,6 +108,10 @@ class LocalAggregate:
         self.time = StreamTime() if store is None else store
         if self._is_remote and node.has_stream_time:
             task.track_time(f"{spec.store.name}:combine", self.time, node)
+            task.first_halves[spec.store.name] = self.time
+        self._has_input_records = has_input_records(node)
+        self._move_topic = next((topic for move, topic in task.plan.sends.items() if node in move.parents), "")
+        self._seen_ms = -1
         aggregates = spec.aggregates
         windows = spec.windows
         needs_rows = spec.late is not None or (aggregates.is_ordered and not aggregates.commutes)
@@ -146,6 +146,8 @@ class LocalAggregate:
         if not len(rows):
             return
         windows = self._spec.windows
+        if self._is_remote and not self._node.has_grace and isinstance(windows, TimeWindows):
+            self.time.closed_ms = max(self.time.closed_ms, windows.last_closed(self._store_time_ms()))
         if self._is_by_row:
             self._add_singles(keys, columns, rows)
         elif isinstance(windows, TimeWindows):
@@ -156,6 +158,13 @@ class LocalAggregate:
             self._unchecked_rows = 0
             if sum(rows.excess_rows for rows in (*self._windows.values(), *self._panes.values())) > 0:
                 self._reduce()
+
+    def _store_time_ms(self) -> int:
+        """Return how far the time of the stores may have advanced while this task was taken to be idle.
+
+        The second half has only partials, so this one must find the records that will be late there.
+        """
+        return self._task.time.reader_time_ms(self._move_topic, self._spec.store.name, self.time.lag_ms)
 
     def take(self) -> Sequence[WindowPartials | RowPartial]:
         """Return the result for the whole batch, and start a new one."""
@@ -193,14 +202,17 @@ class LocalAggregate:
         late: list[int] = []
         gathered = self._panes
         if self._pane_windows is not None:
-            shares, late = _assign_windows(rows, columns, self.time, self._pane_windows)
+            closed_ms = self.time.closed_ms + windows.size_ms - windows.advance_ms
+            closed_ms = -1 if self.time.closed_ms < 0 else closed_ms
+            shares, late = _assign_windows(rows, columns, self.time, self._pane_windows, closed_ms)
         # A row that is late for its pane may be late for only some of the pane's windows.
         if self._pane_windows is None or late:
             gathered = self._windows
-            shares, late = _assign_windows(rows, columns, self.time, windows)
+            shares, late = _assign_windows(rows, columns, self.time, windows, self.time.closed_ms)
         self.time.observe(rows.newest_ms)
         if late:
-            report_late(self._task, self._spec, [read_at(rows, at) for at in late])
+            reads, order = [read_at(rows, at) for at in late], [rows.order[at] for at in late]
+            report_late_reads(self._task, self._spec, self._node, reads, order)
         for share in shares:
             self._gather(gathered, *share)
 
@@ -256,6 +268,10 @@ class LocalAggregate:
         reads: Iterable[Any] = repeat(None)
         if spec.late is not None:
             reads = [read_at(rows, at) for at in range(len(rows))]
+        elif not self._node.has_grace and (
+            not self._has_input_records or (self._is_remote and not isinstance(windows, TimeWindows))
+        ):
+            reads = self._reads_if_late(rows)
         starts: Iterable[Any] = repeat(NO_WINDOW)
         if isinstance(windows, TimeWindows):
             starts = map(tuple, map(windows.starts, rows.timestamps))
@@ -264,14 +280,46 @@ class LocalAggregate:
             map(RowPartial, stored, rows.timestamps, rows.order, starts, added, repeat(None), reads)
         )
         if self._is_remote and isinstance(windows, TimeWindows):
-            singles = in_time(self._task, spec, singles, self.time, open_time_ms(windows))
+            singles = in_time(self._task, spec, self._node, singles, self.time, open_time_ms(windows))
         self._singles += singles
+
+    def _reads_if_late(self, rows: RowBatch) -> Iterable[Read | None]:
+        """Return the record of each row that is old enough to be late in the second half, which cannot read it."""
+        windows = self._spec.windows
+        assert windows is not None
+        first_ms = max(self._seen_ms, self._task.committed_ms, self._store_time_ms())
+        times = running_max(rows.timestamps, first_ms)
+        self._seen_ms, delay_ms = times[-1], max(1, windows.closes_ms(0))
+        evicted_ms = -1 if self.time.closed_ms < 0 else self.time.closed_ms + windows.size_ms
+        if min(rows.timestamps) > evicted_ms and max(map(sub, times, rows.timestamps)) < delay_ms:
+            return repeat(None)
+        pairs = enumerate(zip(times, rows.timestamps, strict=True))
+        old = [at for at, (time, own) in pairs if time - own >= delay_ms or own <= evicted_ms]
+        reads = [read_at(rows, at) for at in old]
+        if self._has_input_records:
+            _, keys, values, timestamps, *_ = self._task.input_records("", [rows.order[at] for at in old])
+            reads = list(zip(keys, values, cast("list[int]", timestamps), strict=True))
+        return map(dict(zip(old, reads, strict=True)).get, range(len(rows)))
 
 
 def _assign_windows(
+    rows: RowBatch, columns: list[list[Any]], time: StreamTime, windows: TimeWindows, closed_ms: int
+) -> tuple[list[Share], list[int]]:
+    """Split columns by window, without advancing stream time. Also return the indexes of the late rows.
+
+    The windows that start up to `closed_ms` are closed, whatever the stream time.
+    """
+    shares, late = _assign_by_time(rows, columns, time, windows)
+    if closed_ms >= 0 and any(share[0] <= closed_ms for share in shares):
+        shares = [share for share in shares if share[0] > closed_ms]
+        closed = (at for at, time_ms in enumerate(rows.timestamps) if windows.starts(time_ms)[-1] <= closed_ms)
+        late = sorted({*late, *closed})
+    return shares, late
+
+
+def _assign_by_time(
     rows: RowBatch, columns: list[list[Any]], time: StreamTime, windows: TimeWindows
 ) -> tuple[list[Share], list[int]]:
-    """Split columns by window, without advancing stream time. Also return the indexes of the late rows."""
     if time.lag_ms:  # `share_out` follows the timestamps without a lag, so it gets a longer grace period
         windows = windows.with_grace(windows.grace_ms + time.lag_ms)
     timestamps = rows.timestamps
@@ -374,11 +422,12 @@ class LocalTableAggregate(LocalAggregate):
         assert windows is not None
         if isinstance(windows, FinalWindows):
             return starts, columns, rows.with_timestamps(starts)
-        expired_ms = self.time.now_ms - windows.keep_ms
+        expired_ms = self.time.closed_ms if self._spec.store.is_lasting else self.time.now_ms - windows.keep_ms
         if min(starts) > expired_ms:
             return starts, columns, rows
         chosen = [start > expired_ms for start in starts]
-        report_late(self._task, self._spec, [(None, None, start) for start in starts if start <= expired_ms])
+        reads = [read_at(rows, at) for at, start in enumerate(starts) if start <= expired_ms]
+        report_late_reads(self._task, self._spec, self._node, reads, ())
         return (
             list(compress(starts, chosen)),
             [list(compress(column, chosen)) for column in columns],

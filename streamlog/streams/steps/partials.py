@@ -29,12 +29,11 @@ from streamlog.streams.rows.topology import Operate
 from streamlog.streams.rows.typedefs import Partial
 from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
+from streamlog.streams.steps.late_records import Read
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
-Read = tuple[bytes | None, bytes | None, int]
-"""A record's key, value and timestamp."""
 NO_WINDOW: Final = (None,)
 
 
@@ -63,7 +62,7 @@ class RowPartial(msgspec.Struct, gc=False):
     added: Partial = None
     removed: Partial = None
     read: Read | None = None
-    """The record itself, if late records are written to a topic."""
+    """The record itself, if it is written to a topic in case it is late."""
 
 
 def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[WindowPartials]) -> WindowPartials:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.config.durations import Duration, duration_ms, format_duration
 from streamlog.streams.rows.typedefs import AggregateState, Partial
-from streamlog.streams.rows.windows import Windows, grace_of
+from streamlog.streams.rows.windows import Windows, grace_of, keep_of, note_choices
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
@@ -74,8 +74,9 @@ class session(KeyWindows):
 
     Args:
         gap: The longest time between two records of a session, such as `"30m"`.
-        grace: How long a session accepts out-of-order records after its gap has passed. Defaults to 0.
-        keep: How long a session can be read from its store after its last record, in stream time.
+        grace: How long a session accepts out-of-order records after its gap has passed. By default it accepts
+            them for as long as it is kept, unless it has a final result.
+        keep: How long a session can be read from its store after its last record, in stream time. Defaults to a day.
         gap_ms: The gap in milliseconds, as an alternative to `gap`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
 
@@ -89,14 +90,19 @@ class session(KeyWindows):
         self,
         gap: object = None,
         grace: object = None,
-        keep: object = "1d",
+        keep: object = None,
         *,
         gap_ms: Duration | None = None,
         grace_ms: Duration | None = None,
     ) -> None:
         self.size_ms = duration_ms(gap, "gap", gap_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
-        self.keep_ms = max(duration_ms(keep, "keep"), self.size_ms + self.grace_ms)
+        self.keep_ms = max(keep_of(keep), self.size_ms + self.grace_ms)
+        note_choices(self, grace, grace_ms, keep)
+
+    @property
+    def longest_grace_ms(self) -> int:
+        return max(self.grace_ms, self.keep_ms - self.size_ms - 1)
 
     def closes_ms(self, end_ms: int) -> int:
         return end_ms + self.size_ms + self.grace_ms + 1
@@ -134,8 +140,9 @@ class sliding(KeyWindows):
 
     Args:
         size: The length of a window, such as `"1m"`.
-        grace: How long a window accepts out-of-order records after its end. Defaults to 0.
-        keep: How long a window can be read from its store after its end, in stream time.
+        grace: How long a window accepts out-of-order records after its end. By default it accepts them for as
+            long as it is kept, unless it has a final result.
+        keep: How long a window can be read from its store after its end, in stream time. Defaults to a day.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
 
@@ -147,14 +154,19 @@ class sliding(KeyWindows):
         self,
         size: object = None,
         grace: object = None,
-        keep: object = "1d",
+        keep: object = None,
         *,
         size_ms: Duration | None = None,
         grace_ms: Duration | None = None,
     ) -> None:
         self.size_ms = duration_ms(size, "size", size_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
-        self.keep_ms = self.size_ms + max(duration_ms(keep, "keep"), self.size_ms + self.grace_ms + 1)
+        self.keep_ms = self.size_ms + max(keep_of(keep), self.size_ms + self.grace_ms + 1)
+        note_choices(self, grace, grace_ms, keep)
+
+    @property
+    def longest_grace_ms(self) -> int:
+        return self.keep_ms - 2 * self.size_ms - 1
 
     def closes_ms(self, end_ms: int) -> int:
         return end_ms + self.grace_ms + 1

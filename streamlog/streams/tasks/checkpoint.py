@@ -155,7 +155,7 @@ class LoggedStore:
 
     def note_age(self, offset: int, time_ms: int) -> None:
         """Record that the log's highest timestamp may be `time_ms` from this offset on."""
-        keep_ms = self.spec.keep_ms
+        keep_ms = None if self.spec.is_lasting else self.spec.keep_ms
         if time_ms > self.time_ms:
             noted_ms = self.ages[-1][1] if self.ages else -1
             if keep_ms is not None and self.time_ms - noted_ms > keep_ms // TRIMS_PER_RETENTION:
@@ -209,6 +209,7 @@ class Checkpoints:
         for _, block in opened.items(prefix + _number(1), prefix + _number(head.blocks + 1)):
             keys, values, timestamps, start_ms = _block(block)
             if start_ms is not None:
+                fold.store.archive_before(head.now_ms)
                 fold.store.restore_window(start_ms, keys, values, timestamps)
             else:
                 times = [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps

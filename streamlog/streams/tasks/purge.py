@@ -87,7 +87,7 @@ class TopicPurger:
 
 
 def _is_trimmed(fold: LoggedStore) -> bool:
-    return fold.spec.keep_ms is not None and fold.spec.source_topic is None
+    return fold.spec.keep_ms is not None and fold.spec.source_topic is None and not fold.spec.is_lasting
 
 
 class ExpiringTables:

@@ -4,6 +4,8 @@
               removing a window is cheap
     Store     the entries, and the changelog records of the current batch
 
+Windows that are still kept a day after their end move to a `WindowArchive`, unless the whole store is on disk.
+
 The keys that start with `MEMBER_MARK` are kept apart, in `Store.members`, so that readers do not see them.
 
 The task reads pending values; other threads see only committed ones. `restore` rebuilds a store from its
@@ -18,7 +20,7 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice
 from operator import not_
 from typing import TYPE_CHECKING, Any, Final
@@ -31,7 +33,9 @@ from streamlog.streams.rows.formats import Bytes, Format, format_of
 from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
-from streamlog.streams.tasks.stream_time import StreamTime
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
+from streamlog.streams.tasks.window_archive import ArchivedWindow, ArchiveFile, WindowArchive
+from streamlog.values.calendars import DAY_MS
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.disk import DiskRegion
@@ -162,9 +166,9 @@ class _EntriesOnDisk(Entries):
 
     __slots__ = ("_format", "_encoded")
 
-    def __init__(self, file: DiskFile) -> None:
+    def __init__(self, committed: DiskEntries | ArchivedWindow, format: Format) -> None:
         super().__init__()
-        self.committed, self._format = DiskEntries(file), file.format
+        self.committed, self._format = committed, format
         self._encoded: dict[bytes, bytes | None] = {}
 
     def get(self, key: bytes) -> Value:
@@ -207,6 +211,8 @@ class Store(StreamTime):
         format: Format,
         keep_ms: int | None = None,
         disk: DiskRegion | None = None,
+        open_archive: Callable[[], ArchiveFile] | None = None,
+        is_lasting: bool = False,
     ) -> None:
         """Create an empty store.
 
@@ -215,6 +221,8 @@ class Store(StreamTime):
             format: The format of the values in its changelog or source topic.
             keep_ms: For a windowed store, how long a window is retained after its start.
             disk: Where to keep the values. By default they are in memory.
+            open_archive: Returns the file for old windows.
+            is_lasting: Whether windows outlast `keep_ms`, and are removed only by `evict`.
         """
         super().__init__()
         self.name = name
@@ -222,6 +230,11 @@ class Store(StreamTime):
         self.disk = disk
         self._file = None if disk is None else DiskFile(disk, format.exact)
         self._keep_ms = keep_ms
+        self._is_lasting = is_lasting
+        self._open_archive = None if disk is not None or keep_ms is None else open_archive
+        self._archive = None if self._open_archive is None else WindowArchive(format.exact, self._open_archive)
+        self._archived_ms = -UNLIMITED
+        """The windows that start up to this time are in the archive, and the others in `windows`."""
         self.windows: dict[int, Entries] = {}
         self._starts: list[int] = []  # the sorted keys of `windows`
         self._window_entries = 0
@@ -237,7 +250,9 @@ class Store(StreamTime):
     def members(self) -> Store:
         """A second store that shares this one's changelog, windows and stream time."""
         if self._members is None:
-            members = Store(self.name, format_of("json", "value", "").exact, self._keep_ms, self.disk)
+            format = format_of("json", "value", "").exact
+            members = Store(self.name, format, self._keep_ms, self.disk, self._open_archive, self._is_lasting)
+            members._archived_ms = self._archived_ms
             members.limit_ms = -1  # its own records must not advance its time
             self._members = members
         return self._members
@@ -252,7 +267,8 @@ class Store(StreamTime):
         if self._file is None:
             self._timestamps = Entries()
         else:
-            self._timestamps = _EntriesOnDisk(DiskFile(self._file.disk, Format("int64", INT64)))
+            file = DiskFile(self._file.disk, Format("int64", INT64))
+            self._timestamps = _EntriesOnDisk(DiskEntries(file), file.format)
 
     def timestamp_of(self, key: bytes) -> int:
         """Return the timestamp of a key's committed value, or -1 if it has none."""
@@ -271,7 +287,29 @@ class Store(StreamTime):
         return self.key_count + (0 if self._members is None else len(self._members))
 
     def _new_entries(self) -> Entries:
-        return Entries() if self._file is None else _EntriesOnDisk(self._file)
+        return Entries() if self._file is None else _EntriesOnDisk(DiskEntries(self._file), self._file.format)
+
+    def _archived(self, first_ms: int, last_ms: int) -> Iterator[ArchivedWindow]:
+        if self._archive is not None and first_ms <= self._archived_ms:
+            yield from self._archive.windows(first_ms, min(last_ms, self._archived_ms))
+
+    def _archived_entries(self, start_ms: int) -> Entries:
+        assert self._archive is not None
+        entries = _EntriesOnDisk(window := self._archive.window(start_ms), self._archive.format)
+        entries.newest_ms = window.newest_ms
+        return entries
+
+    def committed_windows(
+        self, first_ms: int = 0, last_ms: int = UNLIMITED
+    ) -> Iterator[tuple[int, Mapping[bytes, Value]]]:
+        """Yield the start and the entries of each window in a range of starts, in order. Any thread may call this."""
+        recent = dict(self.windows)  # first, because a window is added to the archive before it is removed here
+        for window in self._archived(first_ms, last_ms):
+            if window.start_ms not in recent:
+                yield window.start_ms, window
+        for start_ms in sorted(recent):
+            if first_ms <= start_ms <= last_ms:
+                yield start_ms, recent[start_ms].committed
 
     @property
     def is_windowed(self) -> bool:
@@ -285,12 +323,14 @@ class Store(StreamTime):
         if found is None:  # a new window becomes visible to other threads when it is committed
             found = self._changed.get(start_ms)
             if found is None:
-                found = self._changed[start_ms] = self._new_entries()
+                found = self._archived_entries(start_ms) if start_ms <= self._archived_ms else self._new_entries()
+                self._changed[start_ms] = found
         return found
 
     def starts(self, first_ms: int, last_ms: int) -> list[int]:
         """Return the sorted window starts from `first_ms` to `last_ms`, including those of the current batch."""
         committed = self._starts[bisect_left(self._starts, first_ms) : bisect_right(self._starts, last_ms)]
+        committed += [window.start_ms for window in self._archived(first_ms, last_ms)]
         return sorted({*committed, *(start for start in self._changed if first_ms <= start <= last_ms)})
 
     def last_start(self) -> int | None:
@@ -331,51 +371,98 @@ class Store(StreamTime):
         self.observe(newest_ms)
         return change
 
+    def evict(self, start_ms: int) -> int:
+        """Delete a window with tombstones, as part of the current batch. Return the number of its entries."""
+        keys = list(self.at(start_ms).committed)
+        if keys:
+            self.put(start_ms, keys, [None] * len(keys), max(0, self.now_ms), [None] * len(keys))
+        self.has_evicted = True
+        return len(keys) + (0 if self._members is None else self._members.evict(start_ms))
+
     def changes(self) -> list[ChangelogRecords]:
         """Return the changelog records of the current batch, except for windows that expire with it."""
         changes = self._changes if self._members is None else self._changes + self._members._changes
-        if self._keep_ms is None:
+        if self._keep_ms is None or self._is_lasting:
             return [change for _, change in changes]
         expired_ms = self.next_now_ms - self._keep_ms
         return [change for start_ms, change in changes if start_ms is None or start_ms > expired_ms]
 
     def commit(self) -> None:
         """Commit the pending changes."""
+        self._commit_entries()
+        self.commit_time()
+
+    def _commit_entries(self) -> None:
         self.entries.commit()
         self._commit_windows()
         if self._timestamps is not None and self._changes:
             self._commit_timestamps(joined_changes(change for _, change in self._changes))
         self._changes = []
         if self._members is not None:
-            self._members.commit()
-        self.commit_time()
+            self._members._commit_entries()
 
     def _commit_windows(self) -> None:
         for start_ms, entries in self._changed.items():
             before = len(entries)
+            if start_ms <= self._archived_ms:
+                entries.committed.newest_ms = entries.newest_ms
             entries.commit()
             self._window_entries += len(entries) - before
-            if start_ms not in self.windows:
+            if self._is_lasting and not len(entries):
+                if self.windows.pop(start_ms, None) is not None:
+                    self._starts.remove(start_ms)
+            elif start_ms > self._archived_ms and start_ms not in self.windows:
                 self.windows[start_ms] = entries
                 insort(self._starts, start_ms)
+        if self._archive is not None:
+            self._archive.flush()
         self._changed = {}
 
     def commit_time(self) -> None:
-        """Commit the stream time, and remove the windows whose retention has expired."""
+        """Commit the stream time, remove the windows whose retention has expired, and archive the old ones."""
         super().commit_time()
         if self._keep_ms is not None:
-            expired = bisect_right(self._starts, self.now_ms - self._keep_ms)
-            if self.evicted_ms >= 0:
-                expired = max(expired, bisect_right(self._starts, self.evicted_ms))
-            for start_ms in self._starts[:expired]:
-                entries = self.windows.pop(start_ms)
-                self._window_entries -= len(entries)
-                entries.release()
-                self.has_evicted = True
-            del self._starts[:expired]
-            if self._members is not None:
-                self._members.next_now_ms = self.now_ms
-                self._members.commit_time()
+            last_ms = -UNLIMITED if self._is_lasting else self.now_ms - self._keep_ms
+            self._expire(last_ms if self.evicted_ms < 0 else max(last_ms, self.evicted_ms))
+            self.archive_before(self.newest_ms)
+
+    def _expire(self, last_ms: int) -> None:
+        """Remove the windows that start up to a time, without tombstones."""
+        count = bisect_right(self._starts, last_ms)
+        for start_ms in self._starts[:count]:
+            entries = self.windows.pop(start_ms)
+            self._window_entries -= len(entries)
+            entries.release()
+            self.has_evicted = True
+        del self._starts[:count]
+        if self._archive is not None and self._archive.first_ms <= last_ms:
+            self._window_entries -= (removed := self._archive.expire(last_ms))
+            self.has_evicted |= removed > 0
+        if self._members is not None:
+            self._members.now_ms = self._members.next_now_ms = self.now_ms
+            self._members._expire(last_ms)
+
+    def archive_before(self, newest_ms: int) -> None:
+        """Move the windows that are old at this event time to the archive. Call this only between batches."""
+        if self._archive is None or self._keep_ms is None:
+            return
+        # A window that expires soon anyway is not worth moving.
+        last_ms = newest_ms - (max(self._keep_ms, DAY_MS) if self._is_lasting else self._keep_ms + DAY_MS)
+        if last_ms <= self._archived_ms:
+            return
+        old = self._starts[: bisect_right(self._starts, last_ms)]
+        for start_ms in old:
+            entries = self.windows[start_ms]
+            encoded = self._archive.format.encode(list(entries.committed.values()))
+            window = ArchivedWindow(self._archive, start_ms, entries.newest_ms, 0, 1)
+            window.write(None, dict(zip(entries.committed, encoded, strict=True)))
+        self._archive.flush()
+        self._archived_ms = last_ms
+        for start_ms in old:
+            del self.windows[start_ms]
+        del self._starts[: len(old)]
+        if self._members is not None:
+            self._members.archive_before(newest_ms)
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""
@@ -390,7 +477,8 @@ class Store(StreamTime):
             by_window.setdefault(start_ms, []).append((plain_key, value, timestamp))
         for start_ms, records in by_window.items():
             own_keys, own_values, own_times = map(list, zip(*records, strict=True))
-            self.restore_window(start_ms, own_keys, own_values, max(own_times))
+            self._put_restored(start_ms, own_keys, own_values, max(own_times))
+        self._commit_windows()
         self.pass_time(max(timestamps))
 
     def _without_members(
@@ -408,7 +496,7 @@ class Store(StreamTime):
         entries.indexes.clear()
         if start_ms is not None:
             members._changed[start_ms] = entries
-        members.commit()
+        members._commit_entries()
         rest = list(map(not_, chosen))
         return list(compress(keys, rest)), list(compress(values, rest)), list(compress(timestamps, rest))
 
@@ -425,13 +513,20 @@ class Store(StreamTime):
 
     def restore_window(self, start_ms: int, keys: list[Any], values: Bytes, newest_ms: int) -> None:
         """Apply records of one window. Their keys have no window suffix."""
+        self._put_restored(start_ms, keys, values, newest_ms)
+        self._commit_windows()
+
+    def _put_restored(self, start_ms: int, keys: list[Any], values: Bytes, newest_ms: int) -> None:
         own_keys, values, _ = self._without_members(start_ms, keys, values, [newest_ms] * len(keys))
         entries = self._changed[start_ms] = self.at(start_ms)
-        entries.put(own_keys, self.format.exact.decode(values), newest_ms, encoded=values)
-        self._commit_windows()
+        decoded = values if start_ms <= self._archived_ms else self.format.exact.decode(values)
+        entries.put(own_keys, decoded, newest_ms, encoded=values)
 
     def records(self, count: int) -> Iterator[ChangelogRecords]:
         """Yield all committed entries for a checkpoint, at most `count` at a time."""
+        for window in self._archived(-UNLIMITED, UNLIMITED):
+            for keys, values in window.stored_parts(count):
+                yield ChangelogRecords(keys, values, window.newest_ms, window.start_ms)
         for start_ms, entries in [(None, self.entries), *self.windows.items()]:
             for keys, values in entries.parts(count):
                 times = entries.newest_ms if self._timestamps is None else list(map(self.timestamp_of, keys))

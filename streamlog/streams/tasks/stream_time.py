@@ -15,6 +15,8 @@ from typing import Final
 from streamlog.streams.rows.batch import running_max
 
 UNLIMITED: Final = 2**63 - 1
+WITHOUT_INPUT: Final = -1
+"""In place of a partition, the key of the last window start that was evicted because its input was deleted."""
 
 
 class StreamTime:
@@ -30,6 +32,7 @@ class StreamTime:
         lag_ms: How far a rebuild keeps stream time behind all of these; see `running/time_lags.py`.
         has_evicted: For a windowed store, whether it has removed a window.
         evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1.
+        closed_ms: A window start up to which no window accepts records, because some have been evicted, or -1.
     """
 
     def __init__(self) -> None:
@@ -37,13 +40,14 @@ class StreamTime:
         self.limit_ms = self.end_limit_ms = UNLIMITED
         self.lag_ms = 0
         self.has_evicted = False
-        self.evicted_ms = -1
+        self.evicted_ms = self.closed_ms = -1
 
     def restore_eviction(self, starts: dict[int, int] | None, partition: int) -> None:
         """Apply what earlier runs have recorded about evicted windows, if anything."""
         if starts is not None:
             self.has_evicted = True
             self.evicted_ms = starts.get(partition, -1)
+            self.closed_ms = max(self.evicted_ms, starts.get(WITHOUT_INPUT, -1))
 
     def observe(self, timestamp: int) -> int:
         """Account for a record's timestamp, and return the stream time at which the record is processed."""

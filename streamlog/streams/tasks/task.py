@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.checkpoint import LoggedStore
     from streamlog.streams.tasks.disk import DiskRegion
     from streamlog.streams.tasks.progress import TimeProgress
+    from streamlog.streams.tasks.window_archive import ArchiveFile
 
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
@@ -66,7 +67,9 @@ def written(
     ]
 
 
-def new_store(spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None) -> AnyStore:
+def new_store(
+    spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None, open_archive: Callable[[], ArchiveFile] | None
+) -> AnyStore:
     """Create an empty store for one partition."""
     if spec.make_on_disk is not None and open_disk is not None:
         return spec.make_on_disk(open_disk())
@@ -74,7 +77,7 @@ def new_store(spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None) -> An
         return spec.make()
     disk = None if open_disk is None else open_disk()
     if spec.windows is None or isinstance(spec.windows, TimeWindows):
-        return Store(spec.name, spec.format, spec.keep_ms, disk)
+        return Store(spec.name, spec.format, spec.keep_ms, disk, open_archive, spec.is_lasting)
     return KeyWindowStore(spec, disk)
 
 
@@ -98,6 +101,7 @@ class Task:
     Attributes:
         globals: The stores of the global tables, by topic.
         stores: The task's stores by name. Each has at least `changes`, `commit` and `restore`.
+        first_halves: The stream time of each aggregation whose store is in other tasks, by the name of that store.
         folds: How far each store has followed its changelog.
         sends: The output of the current batch.
         time: The stream times that have watermarks, or that are committed with the offsets.
@@ -122,6 +126,7 @@ class Task:
         timed: Callable[[Task, Node, Operate], Operate],
         resent: ResentRecords,
         contexts: Mapping[Node, object],
+        open_archive: Callable[[], ArchiveFile] | None = None,
     ) -> None:
         self.plan = plan
         self.partition = partition
@@ -129,10 +134,12 @@ class Task:
         self.globals = shared or {}
         self.contexts = contexts
         self._open_disk = open_disk
+        self._open_archive = open_archive
         self._timing = timing
         self._resent = resent
         self._bypasses: Bypasses = {}
         self.stores: dict[str, AnyStore] = {}
+        self.first_halves: dict[str, StreamTime] = {}
         self.folds: dict[str, LoggedStore] = {}
         self.sends: list[OutputRecords] = []
         self.origin = BatchOrigin(())
@@ -272,7 +279,7 @@ class Task:
     def store(self, spec: StoreSpec) -> Any:
         """Return a step's store, creating it on the first call."""
         if spec.name not in self.stores:
-            self.stores[spec.name] = new_store(spec, self._open_disk)
+            self.stores[spec.name] = new_store(spec, self._open_disk, self._open_archive)
         return self.stores[spec.name]
 
     def rows_of(self, parts: Sequence[TakenRecords], wall_ms: int) -> dict[Node, RowBatch]:
@@ -426,6 +433,22 @@ class Task:
         for timer in self.timers:
             timer.commit()
         self.time.commit()
+
+    def input_records(self, topic: str, order: Sequence[int]) -> OutputRecords:
+        """Return copies for a topic of the input records at some positions of the batch."""
+        places = list(self.origin.records(list(order)))
+        records: list[Any]
+        if self._timing.reads_values:
+            records = [
+                (part.keys[at], part.values[at], part.timestamps[at], part.headers[at] if part.headers else ())
+                for part, at in places
+                if part.keys and part.values and part.timestamps
+            ]
+        else:
+            offsets = [(TopicPartition(part.topic, part.partition), part.offsets[at]) for part, at in places]
+            records = [(each.key, each.value, each.timestamp, each.headers) for each in self.faults.read(offsets)]
+        keys, values, timestamps, headers = map(list, zip(*records, strict=True))
+        return OutputRecords(topic, keys, values, timestamps, None, headers if any(headers) else None)
 
     def judge(self, place: int, error: Exception, step: object) -> None:
         """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""

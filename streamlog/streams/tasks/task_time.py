@@ -70,12 +70,16 @@ class TaskTime:
     Attributes:
         input_ms: The highest event time of each input topic, including the current batch.
         committed_input_ms: The same before the current batch.
+        watermarks: The watermark of each repartition topic.
+        highest_ms: The highest stream time of each step in any task, by its `clock_key`.
     """
 
     def __init__(self, timing: Timing, plan: Subtopology) -> None:
         self._tracked: dict[str, TrackedTime] = {}
         self.input_ms: dict[str, int] = {}
         self.committed_input_ms: dict[str, int] = {}
+        self.watermarks: Mapping[str, int] = {}
+        self.highest_ms: Mapping[str, int] = {}
         self._outputs = [
             (timing.links.clocks[name], self.track(name, StreamTime(), lineage, lineage.holds_results))
             for name, lineage in timing.outputs.items()
@@ -86,6 +90,10 @@ class TaskTime:
     def track(self, name: str, time: StreamTime, lineage: Lineage, is_holding: bool) -> TrackedTime:
         """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
         return self._tracked.setdefault(clock_key(name), TrackedTime(time, lineage, is_holding))
+
+    def reader_time_ms(self, topic: str, store: str, lag_ms: int) -> int:
+        """Return the stream time that a store can have when it gets the next records of a repartition topic."""
+        return max(self.watermarks.get(topic, -1) - lag_ms, self.highest_ms.get(clock_key(store), -1))
 
     def before_restoring(self, inputs: Iterable[TimeProgress]) -> None:
         """Keep the timestamps in the changelogs from advancing any store past its committed stream time."""
@@ -132,14 +140,11 @@ class TaskTime:
                 times = [inputs[topic].time_ms for topic in lineage.drivers if topic in inputs]
                 tracked.time.reached_ms = max(times, default=-1)
 
-    def follow(self, highest_ms: Mapping[str, int]) -> None:
-        """Let the steps that hold results advance as far as their watermarks allow, without records of their own.
-
-        `highest_ms` has the highest stream time of each step in any task.
-        """
+    def follow(self) -> None:
+        """Let the steps that hold results advance as far as their watermarks allow, without records of their own."""
         for key, tracked in self._tracked.items():
             if tracked.lineage.has_watermark and (tracked.is_holding or tracked.lineage.holds_results):
-                tracked.time.reached_ms = max(tracked.time.reached_ms, highest_ms.get(key, -1))
+                tracked.time.reached_ms = max(tracked.time.reached_ms, self.highest_ms.get(key, -1))
 
     def _awaits_windows(self, tracked: TrackedTime, is_committed: bool) -> bool:
         """Return whether an earlier step of this task has windows that it will emit once it is idle."""

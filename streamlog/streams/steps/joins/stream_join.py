@@ -3,9 +3,11 @@
     left    --A@3----------B@5---------E@40-->      within 15 s: each pair is emitted once
     right   -------a@4-----------b@6--------->      left join: (E, None) once no match for E can arrive
 
-`join(within=...)` buffers a record for `before + after + grace` of stream time. The record is finally unmatched
-when stream time has passed the end of its join window plus the grace period. SQL joins set these limits for each
-side separately; see `JoinSide`. A record that has expired when it arrives, and finds no match, is reported as late.
+`join(within=..., grace=...)` buffers a record for `before + after + grace` of stream time. The record is finally
+unmatched when stream time has passed the end of its join window plus the grace period. A record that has expired when it
+arrives, and finds no match, is reported as late. Without `grace`, a record either finds all its matches or is set aside:
+it may be `before + after + DEFAULT_DELAY_MS` late, and others are buffered for as long as it can need them. SQL joins
+set these limits for each side separately; see `JoinSide`.
 
 A pair has the later of the two timestamps, and the headers of the record that arrived second. An unmatched
 record keeps its own timestamp and headers.
@@ -41,6 +43,7 @@ from streamlog.streams.steps.joins.candidates import CandidateRule, NewSearch, j
 from streamlog.streams.steps.joins.searched_keys import SearchedKeys
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
+from streamlog.streams.steps.late_records import report_late_rows
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.deadlines import FOREVER
@@ -51,6 +54,7 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 CHUNK_RECORDS: Final = 1_000
+DEFAULT_DELAY_MS: Final = 60_000
 PAIRS_MAX: Final = 2_000
 """The number of candidate pairs whose condition is tested at a time."""
 Added = tuple[int, list[bytes], list[BufferedRecord], list[int]]
@@ -288,7 +292,7 @@ class StreamJoin:
             is_own: list[Any] = batch.sides if number else list(map(not_, batch.sides))
             if not is_complete:
                 flags = list(zip(is_own, is_buffered, strict=True))
-                self._count(side, list(compress(batch.keys, [own and not kept for own, kept in flags])))
+                self._count(side, batch, [at for at, (own, kept) in enumerate(flags) if own and not kept])
                 is_own = [own and kept for own, kept in flags]
             if any(is_own):
                 times = (
@@ -305,21 +309,23 @@ class StreamJoin:
         keep_ms, oldest_ms = _keep_ms(side), min(times)
         if now_ms - oldest_ms <= keep_ms and (max(times) - oldest_ms <= keep_ms or sorted(times) == times):
             return
-        count, matched, limit_ms = 0, set(pairs.indexes), self._buffer.limit_ms
+        late, matched, limit_ms = [], set(pairs.indexes), self._buffer.limit_ms
         for index, (key, timestamp) in enumerate(zip(batch.keys, times, strict=True)):
             if key is not None and timestamp > now_ms:
                 now_ms = max(now_ms, min(timestamp, limit_ms))
             elif key is not None and now_ms - timestamp > keep_ms and index not in matched:
-                count += 1
-        if count:
-            self._task.faults.drop_late(count, repr(self._node), now_ms, False)
+                late.append(index)
+        self._report_late(batch, late, now_ms)
 
-    def _count(self, side: JoinSide, keys: list[Any]) -> None:
-        faults, keyless = self._task.faults, keys.count(None)
+    def _count(self, side: JoinSide, batch: JoinBatch, dropped: list[int]) -> None:
+        late = [index for index in dropped if batch.keys[index] is not None]
         if side.reach_ms is None:
-            faults.drop(keyless)
-        if len(keys) > keyless:
-            faults.drop_late(len(keys) - keyless, repr(self._node), self._buffer.next_now_ms, False)
+            self._task.faults.drop(len(dropped) - len(late))
+        self._report_late(batch, late, self._buffer.next_now_ms)
+
+    def _report_late(self, batch: JoinBatch, indexes: list[int], now_ms: int) -> None:
+        keys, timestamps, values, order = ([column[at] for at in indexes] for column in batch[1:5])
+        report_late_rows(self._task, self._node, now_ms, RowBatch(keys, values, None, timestamps, order))
 
 
 def _in_pieces(
@@ -472,6 +478,10 @@ def join_streams(
     left, right = settled(left), settled(right)
     program = left.program
     lifetime = Lifetime(keep_ms=None if FOREVER in span_ms else sum(span_ms) + grace_ms)
+    late_ms = FOREVER
+    if grace is None and FOREVER not in span_ms:
+        late_ms = sum(span_ms) + DEFAULT_DELAY_MS
+        lifetime = Lifetime(keep_ms=late_ms + max(span_ms))
     sides = [
         JoinSide(
             stream.node,
@@ -479,6 +489,7 @@ def join_streams(
             lifetime,
             span,
             None if needs_other else span[1] + grace_ms,
+            late_ms,
         )
         for stream, span, needs_other in zip(
             (left, right), (span_ms, span_ms[::-1]), SIDES[word][::-1], strict=True
@@ -501,6 +512,7 @@ def join_streams(
         0 if all(SIDES[word]) else max(span_ms) + grace_ms + 1,
         described(store=name, grace_ms=grace_ms, value=format),
     )
+    node.has_grace = grace is not None
     return program.stream(node, left.key_format, format)
 
 
