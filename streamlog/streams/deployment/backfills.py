@@ -7,13 +7,14 @@ the same records, which `running/time_lags.py` arranges.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.streams.deployment.changes import grace_period_ms
 from streamlog.streams.deployment.manifest import BACKFILLS, Backfill, Offsets, write_recorded
+from streamlog.streams.rows.lateness import ENDLESS_MS
 from streamlog.streams.tasks.store_signatures import stored_entries
 
 if TYPE_CHECKING:
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
     from streamlog.streams.deployment.changes import StoreChange
     from streamlog.streams.deployment.parts import Parts
-
-ENDLESS_MS: Final = 1 << 60
-"""The grace period of `include_late`. Adding a timestamp to it does not overflow 64 bits."""
 
 
 class Backfills:

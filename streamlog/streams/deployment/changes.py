@@ -253,8 +253,8 @@ def _keeps(arguments: str) -> list[int]:
 
 
 def longest_retention_ms(store: StorePart) -> int:
-    """Return the longest retention among the steps of a store, or 0 if they have none."""
-    return max(_keeps(store.arguments), default=0)
+    """Return the longest retention among the steps of a store, or 0 if it evicts nothing by stream time."""
+    return 0 if store.is_lasting else max(_keeps(store.arguments), default=0)
 
 
 def _keeps_as_long(before: StorePart, store: StorePart) -> bool:

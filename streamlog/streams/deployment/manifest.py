@@ -74,10 +74,12 @@ class StorePart(msgspec.Struct, frozen=True, omit_defaults=True):
     """The reason why it cannot resume, unless that is the records which it has missed."""
     code: dict[str, str] = {}
     """The digest of each function that it is computed with."""
+    is_lasting: bool = False
+    """Whether it keeps its windows as long as their input, whatever retention `arguments` has."""
 
     @property
-    def definition(self) -> tuple[str, str]:
-        return self.signature, self.arguments
+    def definition(self) -> tuple[str, str, bool]:
+        return self.signature, self.arguments, self.is_lasting
 
 
 class EarlierPartials(msgspec.Struct, frozen=True):

@@ -213,7 +213,7 @@ def with_manifest(program: ProgramBuilder, cluster: Cluster, parts: Parts, facts
     mixed = _mixed_stores(program, facts.written)
     for name in names:
         store = parts.stores.get(name) or StorePart("", is_generated=True)
-        store = replace(store, signature=signatures.get(name, store.signature))
+        store = replace(store, signature=signatures.get(name, store.signature), is_lasting=False)
         manifest.stores[name] = replace(store, is_retired=True, flaw=mixed[name]) if name in mixed else store
     for topic in facts.written.intersection(parts.partial_moves.values()):
         move = cluster.topic(topic)

@@ -88,6 +88,7 @@ def parts_of(program: ProgramBuilder, plans: list[Subtopology]) -> Parts:
             code=_code(program, _steps_before(node, lambda step: True))
             if program.hooks.compares_step_functions
             else {},
+            is_lasting=spec.is_lasting,
         )
         for name, (spec, node) in logged.items()
     }

@@ -35,13 +35,14 @@ from streamlog.streams.deployment.manifest import (
 from streamlog.streams.deployment.old_forms import old_forms_of, without_lists
 from streamlog.streams.deployment.rewriting import Changelog, Commits, Entries, rewrite_once
 from streamlog.streams.deployment.survey import count_records, read_committed
+from streamlog.streams.rows.lateness import ENDLESS_MS
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
-from streamlog.streams.rows.windows import FinalWindows, TimeWindows
+from streamlog.streams.rows.windows import FinalWindows
 from streamlog.streams.steps.aggregates.members import rearranged_members
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
-from streamlog.streams.tasks.store import MEMBER_MARK, split_key, windowed_key
+from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, split_key, windowed_key
 from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ def _is_upgraded(
     signatures, manifest, _, _ = read_recorded(cluster, application)
     return manifest is not None and all(
         name in manifest.active
-        and (signatures.get(name), manifest.stores[name].arguments) == parts.stores[name].definition
+        and (signatures.get(name), *manifest.stores[name].definition[1:]) == parts.stores[name].definition
         and (change.was == name or change.was not in manifest.stores)
         for name, change in changes.items()
     )
@@ -217,14 +218,27 @@ def evicted_starts(
     program: ProgramBuilder, cluster: Cluster, name: str, was: str, kept_ms: int
 ) -> dict[int, int]:
     """Return the last window start that each partition has evicted under a shorter retention, `kept_ms`."""
-    windows = program.topology.stores[name][0].windows
-    starts = read_evictions(cluster, program.name).get(was, {})
-    if not isinstance(windows, TimeWindows | KeyWindows) or not 0 < kept_ms < windows.keep_ms:
+    spec, _ = program.topology.stores[name]
+    evictions = read_evictions(cluster, program.name)
+    starts = evictions.get(was, {})
+    if spec.windows is None or not 0 < kept_ms < (ENDLESS_MS if spec.is_lasting else spec.windows.keep_ms):
         return starts
     times = newest_changes(cluster, program.name, was) | committed_times(cluster, program.name, was)
-    return starts | {
-        number: time - kept_ms for number, time in times.items() if time - kept_ms > starts.get(number, -1)
-    }
+    last_starts = {number: time - kept_ms for number, time in times.items()}
+    changelog = changelog_topic(program.name, was)
+    if spec.is_lasting and was not in evictions and not _has_had_windows(cluster, changelog, last_starts):
+        return starts
+    return starts | {number: ms for number, ms in last_starts.items() if ms > starts.get(number, -1)}
+
+
+def _has_had_windows(cluster: Cluster, changelog: str, last_starts: Mapping[int, int]) -> bool:
+    """Return whether a changelog shows that it has had windows up to some starts. Not every release recorded that."""
+    return any(partition.log_start_offset for partition in cluster.topic(changelog)) or any(
+        int(start) <= last_starts.get(part.partition, -1)
+        for part in read_committed(cluster, changelog, {}, ("key",))
+        for key in part.keys or ()
+        if key and key != TIME_KEY and (start := key.rpartition(WINDOW_MARK)[2]).isdigit()
+    )
 
 
 def _rewrite_changelog(

@@ -231,7 +231,9 @@ class Faults:
     def drop(self, count: int) -> None:
         self.dropped += count
 
-    def drop_late(self, count: int, windows: str, stream_ms: int, topic: str | None, grace_ms: int = 0) -> None:
+    def drop_late(
+        self, count: int, windows: str, stream_ms: int, topic: str | None, grace_ms: int = 0
+    ) -> None:
         """Count late records. Unless they go to a `topic` of the program's choice, warn once the batch is committed."""
         self.late += count
         if self.warns_of_late and topic in (None, self.late_topic):

@@ -286,7 +286,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             return max(times, default=-1)
 
         last_ms = self._read(last_evicted_ms)
-        if not self._spec.is_lasting:  # otherwise an old window outlasts later ones if it has had a late record
+        if (
+            not self._spec.is_lasting
+        ):  # otherwise an old window outlasts later ones if it has had a late record
             last_ms = min([last_ms, *(window.start_ms - 1 for window in found)])
         if last_ms < 0:
             return
@@ -336,7 +338,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         def select(store: Store) -> list[tuple[bytes, Any]]:
             committed = store.entries.committed
             if windows is None:
-                return [(key, state) for key in chosen(committed) if (state := committed.get(key)) is not None]
+                return [
+                    (key, state) for key in chosen(committed) if (state := committed.get(key)) is not None
+                ]
             if isinstance(windows, KeyWindows):
                 return [
                     (span_key(key, span), state)

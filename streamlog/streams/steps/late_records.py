@@ -1,4 +1,4 @@
-"""Report the records that are too late for a step, and write them to a topic unless the program has chosen to drop them."""
+"""Report the records that are too late for a step, and write them to a topic unless they are to be dropped."""
 
 from __future__ import annotations
 

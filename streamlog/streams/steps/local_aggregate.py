@@ -110,7 +110,9 @@ class LocalAggregate:
             task.track_time(f"{spec.store.name}:combine", self.time, node)
             task.first_halves[spec.store.name] = self.time
         self._has_input_records = has_input_records(node)
-        self._move_topic = next((topic for move, topic in task.plan.sends.items() if node in move.parents), "")
+        self._move_topic = next(
+            (topic for move, topic in task.plan.sends.items() if node in move.parents), ""
+        )
         self._seen_ms = -1
         aggregates = spec.aggregates
         windows = spec.windows
@@ -312,7 +314,9 @@ def _assign_windows(
     shares, late = _assign_by_time(rows, columns, time, windows)
     if closed_ms >= 0 and any(share[0] <= closed_ms for share in shares):
         shares = [share for share in shares if share[0] > closed_ms]
-        closed = (at for at, time_ms in enumerate(rows.timestamps) if windows.starts(time_ms)[-1] <= closed_ms)
+        closed = (
+            at for at, time_ms in enumerate(rows.timestamps) if windows.starts(time_ms)[-1] <= closed_ms
+        )
         late = sorted({*late, *closed})
     return shares, late
 
@@ -422,7 +426,9 @@ class LocalTableAggregate(LocalAggregate):
         assert windows is not None
         if isinstance(windows, FinalWindows):
             return starts, columns, rows.with_timestamps(starts)
-        expired_ms = self.time.closed_ms if self._spec.store.is_lasting else self.time.now_ms - windows.keep_ms
+        expired_ms = (
+            self.time.closed_ms if self._spec.store.is_lasting else self.time.now_ms - windows.keep_ms
+        )
         if min(starts) > expired_ms:
             return starts, columns, rows
         chosen = [start > expired_ms for start in starts]

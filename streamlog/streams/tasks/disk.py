@@ -172,7 +172,10 @@ class DiskEntries(Mapping[bytes, Any]):
         """Yield keys and values, at most `count` at a time."""
         pairs = self._stored()
         while some := list(islice(pairs, count)):
-            yield [key for key, _ in some], decoded_state(self._file.format.decode, [value for _, value in some])
+            yield (
+                [key for key, _ in some],
+                decoded_state(self._file.format.decode, [value for _, value in some]),
+            )
 
     def clear(self) -> None:
         """Delete the section. Its cached values are never read again, because its number is not reused."""
@@ -189,7 +192,11 @@ class DiskEntries(Mapping[bytes, Any]):
     def _read(self, index_key: bytes) -> tuple[bytes | None, Any]:
         number = self._file.disk.get(index_key)
         data = None if number is None else self._file.disk.get(self._section + b"v" + number)
-        return _ABSENT if data is None else (number, decoded_state(self._file.format.decode_one, _split(data)[1]))
+        return (
+            _ABSENT
+            if data is None
+            else (number, decoded_state(self._file.format.decode_one, _split(data)[1]))
+        )
 
     def _stored(self) -> Iterator[tuple[bytes, bytes]]:
         return map(_split, self._file.disk.values(self._section + b"v", self._section + b"w"))

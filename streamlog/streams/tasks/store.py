@@ -232,7 +232,9 @@ class Store(StreamTime):
         self._keep_ms = keep_ms
         self._is_lasting = is_lasting
         self._open_archive = None if disk is not None or keep_ms is None else open_archive
-        self._archive = None if self._open_archive is None else WindowArchive(format.exact, self._open_archive)
+        self._archive = (
+            None if self._open_archive is None else WindowArchive(format.exact, self._open_archive)
+        )
         self._archived_ms = -UNLIMITED
         """The windows that start up to this time are in the archive, and the others in `windows`."""
         self.windows: dict[int, Entries] = {}
@@ -303,7 +305,9 @@ class Store(StreamTime):
         self, first_ms: int = 0, last_ms: int = UNLIMITED
     ) -> Iterator[tuple[int, Mapping[bytes, Value]]]:
         """Yield the start and the entries of each window in a range of starts, in order. Any thread may call this."""
-        recent = dict(self.windows)  # first, because a window is added to the archive before it is removed here
+        recent = dict(
+            self.windows
+        )  # first, because a window is added to the archive before it is removed here
         for window in self._archived(first_ms, last_ms):
             if window.start_ms not in recent:
                 yield window.start_ms, window
@@ -323,7 +327,9 @@ class Store(StreamTime):
         if found is None:  # a new window becomes visible to other threads when it is committed
             found = self._changed.get(start_ms)
             if found is None:
-                found = self._archived_entries(start_ms) if start_ms <= self._archived_ms else self._new_entries()
+                found = (
+                    self._archived_entries(start_ms) if start_ms <= self._archived_ms else self._new_entries()
+                )
                 self._changed[start_ms] = found
         return found
 

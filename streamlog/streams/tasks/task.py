@@ -68,7 +68,9 @@ def written(
 
 
 def new_store(
-    spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None, open_archive: Callable[[], ArchiveFile] | None
+    spec: StoreSpec,
+    open_disk: Callable[[], DiskRegion] | None,
+    open_archive: Callable[[], ArchiveFile] | None,
 ) -> AnyStore:
     """Create an empty store for one partition."""
     if spec.make_on_disk is not None and open_disk is not None:
@@ -440,13 +442,20 @@ class Task:
         records: list[Any]
         if self._timing.reads_values:
             records = [
-                (part.keys[at], part.values[at], part.timestamps[at], part.headers[at] if part.headers else ())
+                (
+                    part.keys[at],
+                    part.values[at],
+                    part.timestamps[at],
+                    part.headers[at] if part.headers else (),
+                )
                 for part, at in places
                 if part.keys and part.values and part.timestamps
             ]
         else:
             offsets = [(TopicPartition(part.topic, part.partition), part.offsets[at]) for part, at in places]
-            records = [(each.key, each.value, each.timestamp, each.headers) for each in self.faults.read(offsets)]
+            records = [
+                (each.key, each.value, each.timestamp, each.headers) for each in self.faults.read(offsets)
+            ]
         keys, values, timestamps, headers = map(list, zip(*records, strict=True))
         return OutputRecords(topic, keys, values, timestamps, None, headers if any(headers) else None)
 

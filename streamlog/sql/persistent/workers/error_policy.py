@@ -244,9 +244,13 @@ class QueryFaults(Faults):
                     f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
                 )
 
-    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool, grace_ms: int = 0) -> None:
-        super().drop_late(count, windows, stream_ms, are_kept, grace_ms)
-        problem = Problem(count, f"stream time was {stream_ms} ms", None)
+    def drop_late(
+        self, count: int, windows: str, stream_ms: int, topic: str | None, grace_ms: int = 0
+    ) -> None:
+        super().drop_late(count, windows, stream_ms, topic, grace_ms)
+        problem = Problem(
+            count, f"stream time was {stream_ms} ms" + (f", and they are in {topic}" if topic else ""), None
+        )
         self._skipped = combined(
             self._skipped, {AFTER_FUTURE if self.is_in_future(stream_ms - grace_ms) else LATE: problem}
         )
