@@ -22,6 +22,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
+from uuid import UUID
 
 from streamlog import errors
 from streamlog.backends import connecting
@@ -196,6 +197,8 @@ def _values(expected: int, parameters: Sequence[Any] | None) -> tuple[Any, ...]:
 def _type_code(declared: ColumnType, values: list[Any]) -> str:
     """Name a type that holds all the values. Those of an undeclared column can differ from its inferred type."""
     examples = dict(zip(map(type, values), values, strict=True))
+    if UUID in examples:
+        return declared.name
     names = {type_of_value(value).name for value in examples.values() if value is not None}
     if names == {"STRUCT"} and declared.name != "MAP" and not declared.fields:
         fields = dict.fromkeys(chain.from_iterable(filter(None, values)))

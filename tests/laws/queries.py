@@ -128,8 +128,15 @@ SELECTIONS = {
 }
 
 
+def selected(value):
+    """Return a declared value as a SELECT returns it."""
+    if isinstance(value, datetime) and value.tzinfo:
+        return value.astimezone(UTC)
+    return value.value if isinstance(value, Enum) else value
+
+
 def in_sql(value):
-    """Return a value as SQL returns it: a time is naive and in UTC, and a UUID is a string."""
+    """Return a value as SQL computes with it: a time is naive and in UTC, and a UUID is a string."""
     if isinstance(value, datetime) and value.tzinfo:
         return value.astimezone(UTC).replace(tzinfo=None)
     if isinstance(value, Enum):

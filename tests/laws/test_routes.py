@@ -15,7 +15,7 @@ from streamlog import StreamlogError, col, count_distinct, max_, max_by, min_, s
 from streamlog.testing import assert_records
 from tests.laws.cells import cells
 from tests.laws.classes import CLASSES, PYDANTIC_FIELDS, UNIONS, dataclass, dataclass_of, pydantic_model
-from tests.laws.queries import FORMS, IN_ORDER, QUESTIONS, SELECTIONS, in_sql, literal
+from tests.laws.queries import FORMS, IN_ORDER, QUESTIONS, SELECTIONS, in_sql, literal, selected
 from tests.laws.routes import KEYED_ROUTES, READERS, ROUTES, TABLE_READERS, TABLE_ROUTES
 from tests.laws.samples import (
     AWARE,
@@ -257,7 +257,7 @@ def test_query_writes_a_field_that_is_also_its_key(scene, statement, key):
     stored={"key": None, "key_in_value": "option", "json_class": serde.json, "msgpack_class": serde.msgpack},
     field=only(FIELDS, "aware", "naive"),
 )
-def test_time_from_an_earlier_key_keeps_its_zone_or_warns(scene, warned, middle, stored, field):
+def test_time_from_an_earlier_key_keeps_its_zone(scene, middle, stored, field):
     result = dataclass_of(n=int, detail=datetime)
     scene.fill(dataclass(field.type), field.values)
     scene.declare_target(result, table=True)
@@ -267,9 +267,7 @@ def test_time_from_an_earlier_key_keeps_its_zone_or_warns(scene, warned, middle,
         "CREATE " + middle.format("WITH (key_in_value=true)" if stored == "option" else ""),
         "CREATE TABLE copies AS SELECT n, MAX(at) AS detail FROM middle GROUP BY n",
     )
-    expected = field.values if stored else list(map(in_sql, field.values))
-    assert [item.detail for _, item in in_order(scene.target.items())] == expected
-    assert ("[query-drops-zones]" in "".join(warned.take())) == (expected != field.values)
+    assert [item.detail for _, item in in_order(scene.target.items())] == field.values
 
 
 # -- Queries -----------------------------------------------------------------------------------------------
@@ -277,8 +275,8 @@ def test_time_from_an_earlier_key_keeps_its_zone_or_warns(scene, warned, middle,
 
 def check_answer(scene, form, question, is_persistent, field, kind=dataclass):
     scene.fill(kind(field.type), field.values)
-    details = list(map(in_sql, field.values))
-    query = question.query.format(source=form.source, middle=literal(details[1]))
+    details = list(map(selected, field.values))
+    query = question.query.format(source=form.source, middle=literal(in_sql(details[1])))
     expected = question.answer(*details)
     if form.setup:
         scene.sql(form.setup)
@@ -431,14 +429,14 @@ def test_push_query_returns_the_types_of_a_pull_query(scene, form, field):
     if form.setup:
         scene.run_sql(form.setup)
     rows = scene.sql(f"SELECT i.n, i.detail FROM {form.source} EMIT CHANGES LIMIT 3")
-    assert typed(detail for _, detail in sorted(rows)) == typed(map(in_sql, field.values))
+    assert typed(detail for _, detail in sorted(rows)) == typed(map(selected, field.values))
 
 
 @cells(key=KEYS, is_table={"table": True, "events": False}, condition={"equal": "= ?", "in": "IN (?)"})
 def test_query_finds_a_key(scene, key, is_table, condition):
     scene.fill(dataclass(int), range(3), key, table=is_table)
     for n, value in enumerate(key.values):
-        assert scene.sql(f"SELECT key, n FROM items WHERE key {condition}", value) == [(in_sql(value), n)]
+        assert scene.sql(f"SELECT key, n FROM items WHERE key {condition}", value) == [(selected(value), n)]
 
 
 # -- Streams -----------------------------------------------------------------------------------------------

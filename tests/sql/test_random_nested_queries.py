@@ -23,6 +23,7 @@ from tests.laws.random_values import seeds, zoned
 from tests.sql.batch_sizes import use_batches_of
 from tests.sql.cleaning import clean_for_most_seeds
 from tests.sql.random_nested_sql import COLUMNS, LOOKUP, STREAMS, TABLE, Generator
+from tests.sql.typed_records import in_sql_types
 
 QUERIES = 6
 ROUNDS = 2
@@ -168,9 +169,9 @@ def test_nested_queries_agree_with_duckdb(seed, has_classes, monkeypatch):
         clean_for_most_seeds(cluster, seed)
         for name, (relation, query) in queries.items():
             expected = Counter(duck.execute(relation.duckdb).fetchall())
-            assert Counter(map(tuple, cluster.sql(relation.streamlog))) == expected, (
+            assert Counter(in_sql_types(cluster.sql(relation.streamlog))) == expected, (
                 f"as a pull query: {query}"
             )
             stored = cluster.sql(f"SELECT {COLUMNS} FROM {name}")
-            assert Counter(map(tuple, stored)) == expected, query
+            assert Counter(in_sql_types(stored)) == expected, query
             assert not stored.warnings, query

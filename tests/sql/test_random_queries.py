@@ -25,6 +25,7 @@ from streamlog.sql.pull import group_by, hash_join
 from tests.laws.random_values import seeds, zoned
 from tests.sql.cleaning import clean_for_most_seeds
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
+from tests.sql.typed_records import in_sql_types
 
 QUERIES = 30
 POSITIONS = "rowtime BIGINT, rowoffset BIGINT, rowpartition INT"
@@ -173,7 +174,7 @@ def is_same(value, expected):
 
 
 def assert_same_rows(rows, expected, query, how):
-    rows = list(map(tuple, rows))
+    rows = in_sql_types(rows)
     if not query.is_ordered:
         rows, expected = (
             sorted(some, key=lambda row: list(map(normalized, row))) for some in (rows, expected)

@@ -26,6 +26,7 @@ import streamlog
 from tests.laws.random_values import seeds, zoned
 from tests.sql.batch_sizes import use_batches_of
 from tests.sql.cleaning import clean_for_most_seeds
+from tests.sql.typed_records import in_sql_types
 
 QUERIES = 8
 TABLE = "stock"
@@ -200,7 +201,7 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
                 (f"exact{number}", "standard"),
                 (f"plain{number}", default),
             ):
-                rows = Counter(map(tuple, cluster.sql(f"SELECT * FROM {source}")))
+                rows = Counter(in_sql_types(cluster.sql(f"SELECT * FROM {source}")))
                 assert rows == expected_rows(duck, query, first + second, rules, has_classes), (
                     f"{source}: {query.text}"
                 )

@@ -3,12 +3,27 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
+from uuid import UUID
 
 import streamlog
 
 
 def memory_cluster():
     return streamlog.open(":memory:", sync="off", config={"log.retention.ms": -1})
+
+
+def in_sql_types(rows):
+    """Return a result's rows with declared UUIDs as strings and times as naive UTC, as the oracles have them."""
+
+    def plain(value):
+        if isinstance(value, list):
+            return list(map(plain, value))
+        if isinstance(value, datetime):
+            return value.replace(tzinfo=None)
+        return str(value) if isinstance(value, UUID) else value
+
+    return [tuple(map(plain, row)) for row in rows]
 
 
 def write(cluster, topic, *records, headers=None):

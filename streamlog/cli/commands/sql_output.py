@@ -6,6 +6,7 @@ enough, each row is printed as a block of `column  value` lines.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from datetime import date, time, timedelta
 from textwrap import wrap
@@ -21,6 +22,7 @@ from streamlog.values.numbers import with_finite_numbers
 
 MIN_WIDTH: Final = 16
 """The minimum width of a column whose values are wrapped."""
+_TRAILING_ZEROS: Final = re.compile(r"(\.\d*[1-9])0+")
 _GAP: Final = 2
 _BORDERS: Final = 3
 """The width that `rich` adds around each column."""
@@ -107,8 +109,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, (date, time, timedelta)):
-        text = str(value)
-        return text.rstrip("0") if "." in text else text
+        return _TRAILING_ZEROS.sub(r"\1", str(value))
     return value if isinstance(value, (str, int, float, list, dict)) or value is None else _text(value)
 
 

@@ -17,6 +17,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final, Protocol
+from uuid import UUID
 
 import msgspec
 
@@ -52,6 +53,8 @@ def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_stri
     """Build an array with the `pyarrow` module `arrow`. Unless `is_strict`, inferred types take precedence."""
     invalid = (arrow.ArrowException, OverflowError, TypeError)
     classes = [set(map(type, column)) for _, column in nested_columns(values)]
+    if UUID in chain(*classes):  # Their SQL type is STRING.
+        return array_of(arrow, _with_uuid_strings(values), declared, is_strict)
     if declared is not None and declared.contains("DOUBLE") and Decimal in chain(*classes):
         # The average of DECIMAL values is exact until here. `Rows.arrow` keeps it if a decimal128 can hold it.
         with suppress(*invalid):
@@ -92,6 +95,14 @@ def _has_gaps(values: list[Any]) -> bool:
     """Return whether the dicts at some position differ in their names."""
     columns = (column for _, column in nested_columns(values))
     return any(len({frozenset(value) for value in column if type(value) is dict}) > 1 for column in columns)
+
+
+def _with_uuid_strings(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _with_uuid_strings(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_with_uuid_strings, value))
+    return str(value) if type(value) is UUID else value
 
 
 def _with_decimals(value: Any) -> Any:

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from streamlog.client.rows import Row
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import provenance, syntax
@@ -577,24 +576,22 @@ class Plan:
 
 def follow(
     text: str, query: syntax.Query, table: QueryInput, parameters: Parameters
-) -> tuple[list[str], Callable[[], Generator[Row, None, None]]]:
+) -> tuple[list[str], Callable[[], Generator[list[Column], None, None]]]:
     """Plan a push query that reads directly from its source.
 
     Returns:
-        The column names, and a generator function that yields existing rows and then new ones as they arrive.
+        The column names, and a generator function that yields the columns of each block of rows as it arrives.
     """
     plan = Plan(text, query, table, parameters)
     if query.partition_by:
         message = "PARTITION BY is not supported in a push query; use it in CREATE STREAM ... AS SELECT"
         raise error_at(text, query.partition_by[0].at, query.partition_by[0].width, message)
 
-    def rows() -> Generator[Row, None, None]:
+    def blocks() -> Generator[list[Column], None, None]:
         for count, block in chosen_rows(plan, table, plan.rows.used(plan.inputs), follows=True):
-            columns = [plan.rows.compute(column.expression, block, count) for column in plan.selected]
-            for values in zip(*columns, strict=True):
-                yield Row(plan.names, values)
+            yield [plan.rows.compute(column.expression, block, count) for column in plan.selected]
 
-    return plan.names, rows
+    return plan.names, blocks
 
 
 def chosen_rows(

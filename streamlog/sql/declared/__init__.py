@@ -9,4 +9,5 @@ Their columns keep their types and their text. Instead, a query is rewritten bef
 | `comparisons` | rewriting one comparison, sort key or function call |
 | `record_keys` | the comparisons of a record key with bytes, or with a key that lacks its window |
 | `rewriting` | applying these to a whole statement |
+| `results` | converting the result of a SELECT to the declared Python types |
 """

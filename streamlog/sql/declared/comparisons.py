@@ -18,7 +18,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.declared.names import CONSTANTS, Names, function_name
 from streamlog.sql.declared.record_keys import as_read, check_windows
-from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, UUID
+from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, TIMES, UUID
 from streamlog.sql.functions import comparable_forms as forms
 from streamlog.sql.parsing.tree_transforms import columns_in
 from streamlog.sql.typedefs import Parameters, SqlValue
@@ -129,7 +129,7 @@ class Comparisons:
         may_be_join = is_equality and sum(any(columns_in(operand)) for operand in operands) > 1
         if not may_be_join:
             operands = list(map(self._as_number, operands))
-        kinds = {self._names.traits(operand).kind for operand in operands} - {"", NUMBER}
+        kinds = {self._names.traits(operand).kind for operand in operands} - {"", NUMBER, *TIMES}
         if len(kinds) != 1:
             return operands
         (kind,) = kinds

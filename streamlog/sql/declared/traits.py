@@ -22,18 +22,28 @@ DECIMAL: Final = "decimal"
 NUMBER: Final = "number"
 """A decimal whose column was inferred as numeric. An import writes numbers, but the class writes strings."""
 ORDERED: Final = (DURATION, DECIMAL)
+TIMES: Final = ("timestamp", "time", "date")
+"""The kinds that only the result of a SELECT needs, to return a time with its zone."""
 
 
 class Traits(msgspec.Struct, frozen=True, omit_defaults=True):
     """The traits of a row, a column or a part of one. This struct is stored as JSON."""
 
     kind: str = ""
-    """`UUID`, `DURATION` or `DECIMAL` for a string that has such a value, or `NUMBER`."""
+    """`UUID`, `DURATION` or `DECIMAL` for a string that has such a value, `NUMBER`, or one of `TIMES`."""
     element: Traits | None = None
     fields: dict[str, Traits] = {}
+    stays_text: bool = False
+    """Whether a SELECT returns the string, although it is compared by value."""
 
     def __bool__(self) -> bool:
         return bool(self.kind or self.element or any(self.fields.values()))
+
+    @property
+    def has_times(self) -> bool:
+        """Whether any part is a declared time."""
+        parts = (self.element, *self.fields.values())
+        return self.kind in TIMES or any(part.has_times for part in parts if part is not None)
 
     def field(self, name: str) -> Traits:
         """Return the traits of a field or a map's entry. An exact name takes precedence over another letter case."""
@@ -53,10 +63,12 @@ def common_traits(choices: Iterable[Traits]) -> Traits:
 
 
 def traits_of_shape(shape: TypeShape, is_untyped: bool = False) -> Traits:
-    """Return the traits of a described value. Only within an untyped part are decimals strings."""
+    """Return the traits of a described value. Only within an untyped part are decimals and dates strings."""
     is_untyped = is_untyped or shape.kind == "any"
     shape = shape.actual
-    if shape.kind in (UUID, DURATION) or (shape.kind == DECIMAL and is_untyped):
+    if shape.kind in (UUID, DURATION, "timestamp", "time") or (
+        shape.kind in (DECIMAL, "date") and is_untyped
+    ):
         return Traits(shape.kind)
     if shape.element is not None:
         return Traits(element=traits_of_shape(shape.element, is_untyped)) or PLAIN
@@ -80,7 +92,7 @@ def output_traits(source: TopicSource, shape: TypeShape) -> Traits:
     if source.columns.get("rowvalue") != UNKNOWN:
         return PLAIN
     if shape.kind in ("long", "double"):  # SQL reads a number without fields as its text
-        return _row_traits(source, PLAIN, Traits(DECIMAL))
+        return _row_traits(source, PLAIN, Traits(DECIMAL, stays_text=True))
     return _row_traits(source, PLAIN, traits_of_shape(shape, is_untyped=True))
 
 

@@ -1,4 +1,4 @@
-"""Remember which times had a zone, so that a persistent query writes them with one.
+"""Remember which times had a zone, so that a persistent query writes them with one, and a SELECT returns them so.
 
     input 12:00+02:00  -->  in the query 10:00, marked  -->  output 10:00Z
     input 12:00        -->  in the query 12:00          -->  output 12:00
@@ -30,9 +30,9 @@ _has_folds = getattr(speedups, "has_folds", None)
 
 
 @contextmanager
-def marking_zones() -> Iterator[None]:
-    """Mark the times with a zone that the current thread decodes. The results of a SELECT are never marked."""
-    token = is_marking.set(True)
+def marking_zones(is_enabled: bool = True) -> Iterator[None]:
+    """Mark the times with a zone that the current thread decodes."""
+    token = is_marking.set(is_enabled)
     try:
         yield
     finally:

@@ -15,6 +15,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.declared.traits import Traits
 from streamlog.sql.functions.comparable_forms import is_other_spelling
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
@@ -25,7 +26,7 @@ from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.prepared_lookups import PreparedLookup
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.sources import ask, depends
+from streamlog.sql.pull.sources import ask, declared_answer, depends
 from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class _Ready(msgspec.Struct):
     entries: list[CatalogueEntry]
     """The persistent queries that feed the table."""
     functions: dict[str, ScalarFunction | None]
+    traits: Traits
 
 
 def _has_one_source(query: syntax.Query) -> bool:
@@ -94,7 +96,7 @@ class PreparedQueries:
             self._context.catch_up_queries(ready.entries)
             ready.table.parameters = parameters
             ready.question.bind(parameters)
-            found = ready.question.answer()
+            found = declared_answer(ready.question, ready.traits)
         if len(self._kept) >= KEPT_MAX:
             self._kept.clear()
         self._kept.setdefault(kind, []).append(ready)
@@ -115,7 +117,8 @@ class PreparedQueries:
         end = context.catalogue.end
         columns = ExpressionEvaluator(text, table.columns, parameters, source.alias or name)
         topic = table.topic
-        query = StatementTraits(context.catalogue).rewritten(query, lambda _: topic, parameters, is_pull=True)
+        traits = StatementTraits(context.catalogue)
+        query = traits.rewritten(query, lambda _: topic, parameters, is_pull=True)
         query = with_dotted_fields(query, [columns.scope()])
         table = table.narrowed(query.where, parameters)
         question = PullQuery(text, query, table, parameters, syntax.Name("rowtime"))
@@ -128,4 +131,5 @@ class PreparedQueries:
             end,
             context.planner.feeding([name]),
             {call: FUNCTIONS.get(call) for call in calls},
+            traits.result,
         )

@@ -56,11 +56,11 @@ class PreparedLookup:
         context, name, values = self._context, self._query.source.name, ParameterValues(parameters)
         statement = Statement(context, self._text, self._query, values)
         question = statement.validated()
-        result = question.answer()
+        result = statement.answer(question)
         earlier, topic = self.topic, question.indexed_topic
         self._plan = self.topic = None
         if statement.add_new_fields():  # These columns belong to the rows that were just read.
-            return statement.checked(statement.validated().answer())
+            return statement.checked(statement.answer(statement.validated()))
         # A topic that is created later could take a name that differs from this topic's in case.
         if (
             topic
@@ -91,7 +91,7 @@ class PreparedLookup:
             return None
         statement, question, _ = plan
         question.bind(parameters)
-        result = question.answer()
+        result = statement.answer(question)
         return None if statement.add_new_fields() else statement.checked(result)
 
     def _has_same_columns(self, topic: TopicSource, views: Any) -> bool:

@@ -38,10 +38,13 @@ from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.untyped_fields import orders_column
 from streamlog.sql.columns.window_tables import WindowTable
+from streamlog.sql.declared.results import with_declared_types
+from streamlog.sql.declared.traits import PLAIN, Traits
 from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
+from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
@@ -75,8 +78,20 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters
         SqlError: The query is invalid or cannot be evaluated.
     """
     statement = Statement(context, text, query, parameters)
-    result = statement.validated().answer()
-    return statement.checked(statement.validated().answer() if statement.add_new_fields() else result)
+    result = statement.answer(statement.validated())
+    return statement.checked(
+        statement.answer(statement.validated()) if statement.add_new_fields() else result
+    )
+
+
+def declared_answer(question: PullQuery, traits: Traits) -> ColumnarResult:
+    """Execute a statement's outermost query, and give its columns the types that they were declared with."""
+    if not traits:
+        return question.answer()
+    with marking_zones(traits.has_times):
+        result = question.answer()
+    result.columns = with_declared_types(result.names, result.columns, traits)
+    return result
 
 
 def depends(query: syntax.Query) -> bool:
@@ -154,6 +169,7 @@ class Statement:
         """The columns of the queries in whose expressions the current subquery is, innermost last."""
         self._shared: dict[tuple[str, int], SharedRows] = {}
         self._now: dict[str, Any] = {}
+        self._traits = PLAIN
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
 
@@ -165,6 +181,10 @@ class Statement:
             except SqlError:
                 if not any(topic.may_lack_columns for topic in self._topics()) or not self._infer_more():
                     raise
+
+    def answer(self, question: PullQuery) -> ColumnarResult:
+        """Execute the plan that `validated` has returned."""
+        return declared_answer(question, self._traits)
 
     def _new_plan(self) -> PullQuery:
         self._new_fields = []
@@ -213,7 +233,10 @@ class Statement:
 
     def _planned_statement(self) -> PullQuery:
         traits = StatementTraits(self._context.catalogue)
-        return self._planned(traits.rewritten(self._query, self._topic, self._parameters, is_pull=True))
+        query = traits.rewritten(self._query, self._topic, self._parameters, is_pull=True)
+        self._traits = traits.result
+        with marking_zones(self._traits.has_times):  # Planning evaluates the subqueries in expressions.
+            return self._planned(query)
 
     def _planned(self, query: syntax.Query) -> PullQuery:
         query, sources = self._with_sources(query)

@@ -16,6 +16,7 @@ from streamlog.client.rows import Rows
 from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
+from streamlog.sql.declared.traits import TIMES
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
@@ -29,6 +30,7 @@ from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
+from streamlog.sql.persistent.catalogue.stored_traits import result_traits
 from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
@@ -196,6 +198,8 @@ def _result(
         options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
     if target is not None:
         options = target.options(list(columns), keys) | options
+    elif (before is None or before.declared.key_in_value) and _needs_key_copies(persistent, keys, options):
+        options["key_in_value"] = True
     written = create_text(
         made.kind, made.name if before is None else before.name, columns, keys, topic, **options
     )
@@ -205,6 +209,13 @@ def _result(
         if before is None or before.create != written:
             target.check(known, columns)
     return written, known
+
+
+def _needs_key_copies(persistent: Continuous, keys: list[str], options: dict[str, Any]) -> bool:
+    """Return whether the JSON values must repeat a declared time, because a key does not keep its zone."""
+    is_free = options.keys().isdisjoint(("key_in_value", "wrap_single_value", "format", "value_format"))
+    traits = result_traits(persistent.found)
+    return is_free and not persistent.is_ksqldb and any(traits.field(key).kind in TIMES for key in keys)
 
 
 def _check_history(context: Context, text: str, made: syntax.CreateAs, entry: CatalogueEntry) -> None:

@@ -57,4 +57,4 @@ def test_stored_query_keeps_its_order_when_its_source_is_replaced(cluster):
     cluster.sql("CREATE OR REPLACE STREAM waits AS SELECT name, TRIM(wait) AS wait FROM trips")
     cluster.sql("INSERT INTO waits (name, wait) VALUES ('a', 'P10D')")
     cluster.sql("RESUME longest")
-    assert cluster.sql("SELECT wait FROM longest")[0].wait == "P10D"
+    assert cluster.sql("SELECT wait FROM longest")[0].wait == timedelta(days=10)

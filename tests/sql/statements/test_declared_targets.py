@@ -79,7 +79,7 @@ def run(cluster, statement, key=str, **options):
 @pytest.mark.parametrize("value", [Sale, serde.msgpack(Sale)], ids=["json", "msgpack"])
 def test_copy_is_read_by_the_class_and_by_sql(cluster, statement, value):
     assert run(cluster, statement, value=value) == SALES
-    assert tuple(cluster.sql("SELECT SUM(cost), MAX(at) FROM t")[0]) == (4, datetime(2026, 1, 1, 10))
+    assert tuple(cluster.sql("SELECT SUM(cost), MAX(at) FROM t")[0]) == (4, AT)
 
 
 @pytest.mark.parametrize(

@@ -264,7 +264,7 @@ def time_is_only_in_an_earlier_key(shop):
     """
     shop.cluster.declare_topic("visits", value=visit).write(sent)
     shop.cluster.declare_topic("copies", value=visit)
-    shop.sql(script.format(""))
+    shop.sql(script.format("WITH (key_in_value=false)"))
     shop.sql("DROP STREAM copies DELETE TOPIC; DROP STREAM by_time DELETE TOPIC")
     copies = shop.cluster.declare_topic("copies", value=visit)
     shop.sql(script.format("WITH (key_in_value=true)"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
@@ -24,6 +24,7 @@ class StatementTraits:
 
     Attributes:
         found: The entries for `CatalogueEntry.found`.
+        result: The traits of the result rows, once the statement has been `rewritten`.
     """
 
     def __init__(self, catalogue: Catalogue, stored: CatalogueEntry | None = None) -> None:
@@ -31,6 +32,7 @@ class StatementTraits:
         self._catalogue = catalogue
         self._stored = stored
         self.found: dict[str, str] = {}
+        self.result = PLAIN
 
     def rewritten(
         self,
@@ -47,7 +49,7 @@ class StatementTraits:
             topic = topic_of(reference)
             return topic, self.of_source(reference.name, topic)
 
-        query, result = with_declared_values(
+        query, self.result = with_declared_values(
             query,
             source_of,
             parameters,
@@ -55,7 +57,7 @@ class StatementTraits:
             is_stored=self._stored is not None,
             joins_text=joins_text,
         )
-        self._store(_TRAITS, result)
+        self._store(_TRAITS, self.result)
         return query
 
     def _store(self, key: str, traits: Traits) -> None:
@@ -71,7 +73,7 @@ class StatementTraits:
         if not topic.is_declared:
             return PLAIN
         key = name.upper() + _TRAITS
-        traits = self._of_result(name, topic) if self._stored is None else _load(self._stored, key)
+        traits = self._of_result(name, topic) if self._stored is None else _load(self._stored.found, key)
         self._store(key, traits)
         return traits
 
@@ -84,9 +86,14 @@ class StatementTraits:
             description = description_of(topic.cluster, topic.name)
             if description is not None and (traits := described_traits(topic, description)):
                 return traits
-        return _load(entry, _TRAITS)
+        return result_traits(entry.found)
 
 
-def _load(entry: CatalogueEntry, key: str) -> Traits:
-    text = entry.found.get(key)
+def result_traits(found: Mapping[str, object]) -> Traits:
+    """Return the traits of a query's result rows, given its `CatalogueEntry.found`."""
+    return _load(found, _TRAITS)
+
+
+def _load(found: Mapping[str, object], key: str) -> Traits:
+    text = found.get(key)
     return msgspec.json.decode(text, type=Traits) if isinstance(text, str) else PLAIN

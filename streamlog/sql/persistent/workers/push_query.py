@@ -31,17 +31,20 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, follow
 from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.conversions import Position, Problems, collecting
+from streamlog.sql.declared.results import with_declared_types
+from streamlog.sql.declared.traits import Traits
 from streamlog.sql.functions.aggregates import AGGREGATES
+from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
+from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits, result_traits
 from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
-from streamlog.sql.typedefs import Parameters
+from streamlog.sql.typedefs import Column, Parameters
 from streamlog.streams.for_sql.programs import Hooks
 from streamlog.streams.for_sql.running import OUTPUT, opened
 
@@ -181,7 +184,8 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         follows = partial(_computed_rows, context, persistent)
     else:
         source, is_table = context.planner.table(text, query.source)
-        rewritten = StatementTraits(context.catalogue).rewritten(query, lambda _: source, parameters)
+        traits = StatementTraits(context.catalogue)
+        rewritten = traits.rewritten(query, lambda _: source, parameters)
         columns, plain = with_rare_fields(
             text,
             query,
@@ -191,7 +195,9 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
 
         def follows(following: PushConsumers) -> Generator[Row, None, None]:
             source.read_with(following.consumer)
-            return plain()
+            with marking_zones(traits.result.has_times), closing(plain()) as blocks:
+                for block in blocks:
+                    yield from _rows(columns, block, traits.result)
 
         with suppress(SqlError):  # A result that cannot be stored, such as an INTERVAL, is only appended.
             persistent = _validated(context, text, query, parameters) if is_table else None
@@ -267,6 +273,7 @@ def _computed(
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
     names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]
+    traits = result_traits(persistent.found)
     uses_offsets = "rowoffset" in names
     with (
         open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX) as memory,
@@ -297,7 +304,7 @@ def _computed(
                 if uses_offsets and copying.has_other_offsets():
                     following.notes = (OTHER_OFFSETS,)
                 copying.delete_copies()
-                for key, row in _results(reading, results, persistent.names):
+                for key, row in _results(reading, results, persistent.names, traits):
                     if row is None:
                         yielded.discard(key)
                     elif key in yielded:
@@ -307,14 +314,20 @@ def _computed(
                     yield key, row
 
 
-def _results(reading: Consumer, results: TopicSource, names: list[str]) -> Iterator[Update]:
+def _results(reading: Consumer, results: TopicSource, names: list[str], traits: Traits) -> Iterator[Update]:
     """Yield the available results with their keys. The row is None for a deleted group or row."""
     while parts := reading.poll_columns(0.0):
         for part in parts:
-            block = results.block(part, names)
-            rows = zip(*(block[name] for name in names), strict=True)
+            with marking_zones(traits.has_times):
+                block = results.block(part, names)
+            rows = _rows(names, [block[name] for name in names], traits)
             for key, value, row in zip(part.keys or (), part.values or (), rows, strict=True):
-                yield key, None if value is None else Row(names, row)
+                yield key, None if value is None else row
+
+
+def _rows(names: list[str], columns: list[Column], traits: Traits) -> Iterator[Row]:
+    typed = with_declared_types(names, columns, traits) if traits else columns
+    return (Row(names, values) for values in zip(*typed, strict=True))
 
 
 def _run(engine: Engine, following: PushConsumers) -> None:
