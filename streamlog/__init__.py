@@ -41,6 +41,7 @@ if _TYPE_CHECKING:
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
     from streamlog.client.topics.topic import Topic
+    from streamlog.client.transact.table_transaction import TableTransaction
     from streamlog.columns import Columns
     from streamlog.connectors.mirror.mirror_run import mirror
     from streamlog.maintenance.vacuum import vacuum
@@ -81,6 +82,7 @@ __all__ = [  # noqa: RUF022 (grouped by subject)
     "Partition",
     "Record",
     "RecordMetadata",
+    "TableTransaction",
     "Topic",
     "TopicPartition",
     "serde",
@@ -161,6 +163,7 @@ _LAZY_IMPORTS = {
     "ShareConsumer": "streamlog.client.queues.share_consumer",
     "ShareGroup": "streamlog.client.queues.share_group",
     "StateStore": "streamlog.client.state_store",
+    "TableTransaction": "streamlog.client.transact.table_transaction",
     "Topic": "streamlog.client.topics.topic",
     "connect": "streamlog.backends.connecting",
     "dbapi": "streamlog.dbapi",

@@ -26,6 +26,7 @@ REASONS = {
     "client/cluster/owner_view.py": "`backends` relays requests to a directory's owner",
     "client/cluster/queues.py": "`Cluster.share_group` returns an object that is built on `Cluster`",
     "client/cluster/sql.py": "`Cluster.sql` is implemented by `sql`",
+    "client/cluster/transacting.py": "`Cluster.transact` uses queues, which are built on `Cluster`",
     "client/cluster_core.py": "`Cluster.schemas` is implemented by `schemas`",
     "client/declarations/declaration_checks.py": "scheduled and failed jobs are read by code that is built on `Cluster`",
     "client/declarations/option_edits.py": "expired rows are deleted by `update`, which is built on declarations",

@@ -93,6 +93,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.flow import Flow
     from streamlog.client.cluster.inspecting import Console
     from streamlog.client.cluster.partition_states import PartitionState
+    from streamlog.client.transact.table_transaction import TableTransaction
     from streamlog.config.keywords import OpenOptions, TopicOptions
     from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
@@ -655,6 +656,14 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             The graph, as from `streamlog.Cluster.flow()`.
         """
         return await self._workers.call(self._blocking.flow)
+
+    async def transact(self, function: Callable[[TableTransaction], T]) -> T:
+        """Store all writes of `function(transaction)` in one commit. See `streamlog.Cluster.transact`.
+
+        The function is a plain one, and runs in a thread. If the task is cancelled, its writes may still be stored.
+        """
+        context = copy_context()  # it identifies the task's transaction and its `process` worker
+        return await self._workers.submit(partial(context.run, self._blocking.transact, function), waits=True)
 
     async def clean(self) -> CleanerReport:
         """Apply retention and compaction now instead of waiting for the log cleaner.

@@ -45,7 +45,7 @@ async def update_row(
     update = await workers.submit(
         partial(context.run, records.updating, key, function, default, renew), waits=True
     )
-    while not update.conflicts:
+    while not update.attempts.conflicts:
         if await advance():
             return update.value
     async with _queues.setdefault((workers, records.rows.topic, update.key), asyncio.Lock()):

@@ -96,6 +96,10 @@ class Broker(RequestHandler):
         self.deletions = Deletions(self)
         self.key_indexes = KeyIndexes(self)
         self.key_claims = KeyClaims()
+        self.publishing: Turn | None = None
+        """A turn that has published only some of its partitions."""
+        self.publications = 0
+        """The number of times that `publishing` has been set."""
         self.flushing = Flushing(self, config.flush_ms)
         self._down: StreamlogError | None = None
         self.epoch = -1  # the controller assigns one at each start: `BrokerImage.broker_epoch`
@@ -279,7 +283,10 @@ class Broker(RequestHandler):
         for number in range(len(topic.partitions)):
             partition = self.partitions.get((name, number))
             if partition is not None and partition.topic_id == topic.topic_id:
-                partition.configure(config_to_apply(self, topic, partition, config))
+                minimum, image = self.metadata.min_isr_for_elr(topic), topic.partitions[number]
+                partition.configure(
+                    config_to_apply(config, minimum, partition.config, partition.leadership, image)
+                )
         self.key_indexes.review(topic, config)
 
     def configure(self, config: ClusterConfig) -> None:
@@ -315,11 +322,15 @@ class Broker(RequestHandler):
         if self.flushing.is_due and turn.transaction is not None:
             # Sync before publishing, because readers of a topic with flush options may rely on durability.
             self.flushing.committed(turn)
+        if len(turn.partition_drafts) > 1:
+            self.publishing = turn
+            self.publications += 1
         if self.replication is not None:
             self.replication.apply(turn)
         else:
             for draft in turn.partition_drafts.values():
                 draft.apply(turn)
+        self.publishing = None
         if self.has_earlier_deadline:
             self.plan_service()
 

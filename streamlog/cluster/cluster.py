@@ -74,6 +74,7 @@ from streamlog.runtime import Runtime, ThreadedRuntime, call_all
 from streamlog.runtime.address_space import address_space_limit
 from streamlog.runtime.greenlets import ThreadKind
 from streamlog.runtime.hooks.allocator import limit_malloc_arenas, raise_mmap_threshold
+from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data
@@ -494,7 +495,15 @@ class BrokerCluster:
         """Return a topic's ID and the offsets of each partition, which include all acknowledged records."""
         image = self.topic(name)
         numbers = range(len(image.partitions))
-        return image.topic_id, [settled_view_of(self.partition(name, number)) for number in numbers]
+        broker = self.broker
+        while True:  # a turn publishes one partition at a time, and no reader may see half of its commit
+            publications = broker.publications
+            if (turn := broker.publishing) is not None:
+                check_may_block()
+                broker.wait_until_finished(turn)
+            views = [settled_view_of(self.partition(name, number)) for number in numbers]
+            if broker.publications == publications:
+                return image.topic_id, views
 
     def topic_config(self, name: str) -> TopicConfig:
         return TopicConfig.with_overrides(self.topic(name).overrides(self.config), self.config)

@@ -20,11 +20,13 @@ from streamlog.aio.cluster import Topic as AsyncTopic
 from streamlog.aio.deferred import DeferredSend, SendingMany
 from streamlog.aio.producer import Producer as AsyncProducer
 from streamlog.aio.share_group import ShareGroup as AsyncShareGroup
+from streamlog.client.handles import name_of
 from streamlog.client.producing.checks import check_headers, split_items
 from streamlog.client.producing.producer import Producer, is_internal
 from streamlog.client.producing.producer_batch import SendFuture, SentMany
 from streamlog.client.queues.share_group import ShareGroup
 from streamlog.client.topics.topic import Topic
+from streamlog.client.transact.table_transaction import TableTransaction
 from streamlog.otel.spans import (
     BATCH_COUNT,
     OFFSET,
@@ -48,6 +50,8 @@ def wrap_sends(tracing: Tracing) -> None:
         tracing.replace(producer, "send_columns", _traced_send_columns)
     tracing.replace(Topic, "write", _traced_write)
     tracing.replace(AsyncTopic, "write", _traced_async_write)
+    tracing.replace(TableTransaction, "write", _traced_transaction_write)
+    tracing.replace(TableTransaction, "schedule", _traced_transaction_schedule)
     tracing.replace(ShareGroup, "schedule", _traced_schedule)
     tracing.replace(AsyncShareGroup, "schedule", _traced_async_schedule)
 
@@ -187,6 +191,23 @@ def _traced_async_write(tracing: Tracing, write: Method) -> Method:
             return await write(self, value, key, headers, *rest, **options)
         with _writing(tracing, self.name, record_attributes(key, value), headers) as with_context:
             return await write(self, value, key, with_context, *rest, **options)
+
+    return traced
+
+
+def _traced_transaction_write(tracing: Tracing, write: Method) -> Method:
+    def traced(self: Any, topic: Any, value: Any, key: Any = None, headers: Any = None) -> Any:
+        if not tracing.is_on:
+            return write(self, topic, value, key, headers)
+        with _writing(tracing, name_of(topic), record_attributes(key, value), headers) as with_context:
+            return write(self, topic, value, key, with_context)
+
+    return traced
+
+
+def _traced_transaction_schedule(tracing: Tracing, schedule: Method) -> Method:
+    def traced(self: Any, queue: Any, *arguments: Any, **options: Any) -> Any:
+        return _traced_schedule(tracing, partial(schedule, self))(queue, *arguments, **options)
 
     return traced
 

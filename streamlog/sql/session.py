@@ -14,6 +14,7 @@ from uuid import UUID
 
 from streamlog.client.cancellation import Cancellation, check_cancelled, current_cancellation, on_cancel
 from streamlog.client.rows import Rows, log_unread_warnings
+from streamlog.client.running_function import check_outside_function
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks.signals import ended_by_sigterm
@@ -78,6 +79,7 @@ class Sql:
         if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
+        check_outside_function("SQL")
         run = partial(self._run, text, _parameters(text, parameters))
         execute = partial(self._execute, text, run, read_only)
         if cancellation is None:

@@ -244,6 +244,15 @@ def test_trace_continues_from_and_to_a_kafka_client(traces, cluster):
     assert origin.span_id == traces.named("create out")[0].context.span_id
 
 
+def test_jobs_of_a_transact_continue_its_trace(traces, tmp_path):
+    with cluster_of_kind("owner", tmp_path) as cluster:
+        jobs = cluster.declare_topic("in", value=str, partitions=2)
+        queue = cluster.share_group("q", [jobs])
+        cluster.transact(lambda step: (step.write(jobs, "now"), step.schedule(queue, jobs, "due", delay=0)))
+        queue.run(lambda job: None, stop_at_end=True)
+    assert {"send in > process in", "schedule in > process in"} <= set(traces.paths())
+
+
 def test_write_and_a_send_with_a_handle_are_traced(traces, tmp_path):
     with cluster_of_kind("owner", tmp_path) as cluster, cluster.producer() as producer:
         orders, out = (cluster.declare_topic(name, value=str, partitions=2) for name in ("in", "out"))

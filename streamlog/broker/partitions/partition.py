@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 import msgspec
 
 from streamlog.broker.partitions.drafts import PartitionDraft
+from streamlog.broker.partitions.real_time import accepted_real_ms
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, is_misplaced
 from streamlog.broker.turns.watching import Watched
 from streamlog.config import TopicConfig
@@ -206,11 +207,11 @@ class Partition(Watched):
         self.view = None
         self.notify()
 
-    def admit(self, batch: Batch, now_ms: int, real_ms: int | None = None) -> Batch:
+    def admit(self, batch: Batch, now_ms: int) -> Batch:
         """Validate a client's batch against the topic's options, and return the batch to store.
 
         The batch is recompressed or given the log append time if the topic requires it. `now_ms` is the
-        wall-clock time. If a test has moved that, a timestamp near `real_ms` is valid too. Nothing is written here.
+        wall-clock time. If a test has moved that, one near the real time is valid too. Nothing is written here.
 
         Raises InvalidTopicError, RecordTooLargeError, InvalidTimestampError or InvalidRecordError.
 
@@ -254,7 +255,7 @@ class Partition(Watched):
         earliest = now_ms - config.message_timestamp_before_max_ms
         # The header has only the maximum timestamp, so a lower bound requires checking every record.
         if batch.max_timestamp > latest or earliest > 0:
-            self._check_timestamps(batch, earliest, latest, now_ms, real_ms)
+            self._check_timestamps(batch, earliest, latest, now_ms)
         return batch
 
     def _reject_size(self, batch: Batch) -> None:
@@ -268,16 +269,17 @@ class Partition(Watched):
             allowed_bytes=self.config.max_message_bytes,
         )
 
-    def _check_timestamps(
-        self, batch: Batch, earliest: int, latest: int, now_ms: int, real_ms: int | None
-    ) -> None:
+    def _check_timestamps(self, batch: Batch, earliest: int, latest: int, now_ms: int) -> None:
         timestamps = batch.columns().timestamps
         at_fault = [
             index
             for index, ms in enumerate(timestamps)
             if not earliest <= ms <= latest and ms != NO_TIMESTAMP
         ]
-        if real_ms is not None:
+        home = self.home
+        if at_fault and (
+            real_ms := accepted_real_ms(home.clock, home.metadata.image, self.topic, self.config)
+        ):
             near_ms = self.config.message_timestamp_after_max_ms
             at_fault = [index for index in at_fault if abs(timestamps[index] - real_ms) > near_ms]
         if at_fault:

@@ -9,14 +9,15 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.broker.partitions.atomic_writes import append_rest, checked_rest
 from streamlog.broker.partitions.event_stores import append_rejection
-from streamlog.broker.partitions.real_time import accepted_real_ms
 from streamlog.broker.partitions.row_updates import update_rejection
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
+from streamlog.broker.requests.atomic_batches import ATOMIC, split_atomic
 from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
 from streamlog.broker.requests.update_batches import is_update, split_update
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
-from streamlog.errors import InvalidTimestampError, InvalidTxnStateError, StreamlogError, VersionConflictError
+from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     for name, number, batch in request.entries:
         is_conditional = batch.leader_epoch == CONDITIONAL
         row_condition = request.condition
+        atomic = None
         try:
             partition = broker.partition(name, number)
             draft = partition.draft(turn)
@@ -45,15 +47,16 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
                 replication.check_leads(turn, draft, acks)
             if is_conditional and is_update(batch):
                 batch, row_condition = split_update(batch)
-            try:
-                batch = partition.admit(batch, turn.wall_ms)
-            except InvalidTimestampError:
-                real_ms = accepted_real_ms(broker.clock, broker.metadata.image, name, partition.config)
-                batch = partition.admit(batch, turn.wall_ms, real_ms)
+            elif is_conditional and batch.attributes & ATOMIC:
+                batch, atomic = split_atomic(batch)
+                is_conditional = False
+            batch = partition.admit(batch, turn.wall_ms)
             known = None if batch.producer_id < 0 else _known(broker, turn, draft, batch, request)
+            rest = None if atomic is None or known is not None else checked_rest(broker, turn, atomic)
         except StreamlogError as error:
             results.append(Produced(-1, -1, -1, error))
-            turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
+            if type(error) is not VersionConflictError:
+                turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
             continue
         if (is_conditional or row_condition is not None) and known is None:
             if row_condition is None:
@@ -81,7 +84,8 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             end_offset = known.last_offset + 1
             append_time = known.max_timestamp if append_time >= 0 else -1
         turn.counts.append(partial(partition.meters.written, batch.last_offset_delta + 1, batch.size_bytes))
-        results.append(Produced(base_offset, append_time, draft.state.log_start_offset))
+        later_offsets = append_rest(turn, rest) if rest else ()
+        results.append(Produced(base_offset, append_time, draft.state.log_start_offset, None, later_offsets))
         if acks == -1 and not draft.has_one_replica and draft.state.high_watermark < end_offset:
             waiting.append((partition, end_offset, len(results) - 1))
     if waiting and replication is not None:

@@ -40,36 +40,50 @@ def update_rejection(turn: Turn, draft: PartitionDraft, condition: RowCondition)
             f"the metadata of {partition.name} is changing", topic=partition.topic, partition=partition.number
         )
     claims = partition.home.key_claims
-    key = partition.log_id, condition.keys[0]
-    if claims.must_wait(key, condition.ticket, condition.waited_ms, turn.now_ms):
+    key = partition.topic, condition.keys[0]
+    rows = key, (partition.topic, None)  # `transact` claims a whole table after `items`
+    if claims and any(
+        claims.must_wait(row, condition.ticket, condition.waited_ms, turn.now_ms) for row in rows
+    ):
         return VersionConflictError("an earlier update of the row goes first", must_wait=True)
+    topic = partition.home.topics.get(partition.topic)
     try:
-        if is_row_unchanged(turn, draft, condition):
-            claims.release(key)
+        if (
+            topic is not None
+            and partition.topic_id == condition.topic_id
+            and len(topic.partitions) == condition.partitions
+            and is_row_unchanged(turn, draft, condition.leader_epoch, condition.read_offset, condition.keys)
+        ):
+            claims.release([key])
             return None
-    except (CorruptRecordError, InvalidRecordError) as error:
-        corruption = corrupt_at(partition.topic, partition.number, None, error)
-        corruption.retriable = False  # type: ignore[misc]
-        return corruption
+    except CorruptRecordError as error:
+        return error
     if condition.claim_ms:
-        claims.claim(key, condition.ticket, condition.claim_ms, turn.now_ms)
+        claims.claim([key], condition.ticket, condition.claim_ms, turn.now_ms)
     return VersionConflictError("the row may have changed")
 
 
-def is_row_unchanged(turn: Turn, draft: PartitionDraft, condition: RowCondition) -> bool:
-    """Return whether the log is the one that the caller has read, and any later records of its key were aborted."""
+def is_row_unchanged(
+    turn: Turn, draft: PartitionDraft, leader_epoch: int, offset: int, keys: list[bytes] | None
+) -> bool:
+    """Return whether the log is the one that a caller has read up to `offset`, and its keys' later records were aborted.
+
+    None stands for all keys. Raises a CorruptRecordError that is not retriable.
+    """
+    state = draft.state
+    if state.leader_epoch != leader_epoch or not state.log_start_offset <= offset <= state.log_end_offset:
+        return False
+    try:
+        return offset == state.log_end_offset or _lacks_keys(turn, draft, offset, keys)
+    except (CorruptRecordError, InvalidRecordError) as error:
+        corruption = corrupt_at(draft.partition.topic, draft.partition.number, None, error)
+        corruption.retriable = False  # type: ignore[misc]
+        raise corruption from error
+
+
+def _lacks_keys(turn: Turn, draft: PartitionDraft, offset: int, keys: list[bytes] | None) -> bool:
     partition = draft.partition
     state = draft.state
-    topic = partition.home.topics.get(partition.topic)
-    if (
-        topic is None
-        or partition.topic_id != condition.topic_id
-        or len(topic.partitions) != condition.partitions
-        or state.leader_epoch != condition.leader_epoch
-        or not state.log_start_offset <= condition.read_offset <= state.log_end_offset
-    ):
-        return False
-    offset = condition.read_offset
     while offset < state.log_end_offset:
         reader = turn.transaction or partition.home.transaction(turn)
         batches = log.read(reader, partition.log_id, offset, state.log_end_offset, READ_BYTES)
@@ -78,14 +92,14 @@ def is_row_unchanged(turn: Turn, draft: PartitionDraft, condition: RowCondition)
         for batch in batches:
             if batch.record_count < batch.next_offset - offset:
                 return False  # compaction has removed a record, which may have been the key's tombstone
-            if _has_key(batch, condition.keys) and not _is_aborted(reader, partition.log_id, batch):
+            if _has_key(batch, keys) and not _is_aborted(reader, partition.log_id, batch):
                 return False
             offset = batch.next_offset
     return True
 
 
-def _has_key(batch: Batch, keys: list[bytes]) -> bool:
-    return not batch.is_control and not set(keys).isdisjoint(batch.columns(_KEYS).keys)
+def _has_key(batch: Batch, keys: list[bytes] | None) -> bool:
+    return not batch.is_control and (keys is None or not set(keys).isdisjoint(batch.columns(_KEYS).keys))
 
 
 def _is_aborted(reader: log.Reader, log_id: int, batch: Batch) -> bool:

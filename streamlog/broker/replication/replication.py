@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.broker.partitions.drafts import PartitionDraft
-from streamlog.broker.partitions.leader_minimum import adopt_minimum
+from streamlog.broker.partitions.leader_minimum import with_minimum
 from streamlog.broker.partitions.maintenance import MoveHighWatermarks
 from streamlog.broker.partitions.partition import Partition, known_epochs, load_epochs, save_epochs
 from streamlog.broker.replication.acknowledgements import Acknowledgements
@@ -256,7 +256,9 @@ class Replication:
         draft = partition.draft(turn)
         leadership = draft.leadership
         if of.leader == self._broker.id:
-            adopt_minimum(self._broker, topic, partition)
+            config = with_minimum(partition.config, self._broker.metadata.min_isr_for_elr(topic))
+            if config is not partition.config:
+                partition.configure(config)
             if leadership is None or leadership.leader_epoch < of.leader_epoch:
                 self._become_leader(turn, draft, of)
             else:

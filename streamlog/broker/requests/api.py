@@ -76,13 +76,15 @@ class Produce(msgspec.Struct, frozen=True):
     """The condition on which the cleaner appends the tombstones of expired rows."""
 
 
-class Produced(msgspec.Struct, frozen=True):
+class Produced(msgspec.Struct, frozen=True, omit_defaults=True):
     """The result of one entry of a `Produce`."""
 
     base_offset: int
     log_append_time: int
     log_start_offset: int
     error: StreamlogError | None = None
+    later_offsets: tuple[int, ...] = ()
+    """The offsets of the other records of an atomic batch, unless it was resent."""
 
 
 class WriteMarkers(msgspec.Struct, frozen=True):

@@ -21,6 +21,7 @@ from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.queues import ShareGroupsMixin
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.sql import SqlMixin
+from streamlog.client.cluster.transacting import TransactMixin
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.handles import (
@@ -68,6 +69,7 @@ class Cluster(
     ConnectorsMixin,
     ShareGroupsMixin,
     EventStoresMixin,
+    TransactMixin,
     ClusterClients,
 ):
     """An open cluster, which manages topics and creates producers and consumers.

@@ -31,6 +31,7 @@ from streamlog.client.record_serdes import (
     record_deserializer,
 )
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
+from streamlog.client.running_function import check_outside_function
 from streamlog.client.services.appender import Appender
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.transactions.queue import check_outside_transaction
@@ -156,6 +157,7 @@ class EventStore(Handle[K, V]):
             DeserializationError: An event cannot be deserialized.
         """
         _check_version("after", after)
+        check_outside_function("read()")
         data, number = self._locate(key)
         if after:  # a snapshot that had pending events would get them again once they are stored
             commit_pending_events(self._backend, self.name, data)
@@ -196,6 +198,7 @@ class EventStore(Handle[K, V]):
             DeserializationError: The event cannot be deserialized.
         """
         timeout_ms = milliseconds("last", timeout, DEFAULT_TIMEOUT_MS)
+        check_outside_function("last()")
         data, number = self._locate(key)
         pending = pending_events(self._backend, self.name, number, data)
         last = pending[-1] if pending else self._last_record(data, number, timeout_ms)

@@ -33,6 +33,7 @@ from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing,
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.producing.watched_topics import send_outgoing, send_record, watchers
+from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
@@ -243,7 +244,13 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
                 # between the check and the append; see `producer_batch`.
                 if (batch.is_closed or batch.tail.append(future)) is None:  # type: ignore[func-returns-value]
                     return future
-        return send_record(self._backend, buffer, partition, key_data, data, checked, timestamp, size)
+        return send_record(self._sender(), buffer, partition, key_data, data, checked, timestamp, size)
+
+    def _sender(self) -> ProducerBackend:
+        """Return the backend for a send. Raise IllegalStateError in a `transact` function."""
+        if not self._is_internal:
+            check_outside_function("a producer's send", WRITE_ADVICE)
+        return self._backend
 
     @overload
     def send_many(
@@ -276,7 +283,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        self._backend.check_open()
+        self._sender().check_open()
         listed: list[Any] = items if isinstance(items, list) else list(items)
         columns = split_items(listed)
         name, serializer = self._serializer.for_topic(topic)
@@ -330,7 +337,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             ```
         """
         forks.notice()
-        backend = self._backend
+        backend = self._sender()
         name = name_of(topic)
         buffer = backend.buffer_of(name)
         records = checked_outgoing(buffer, values, keys, timestamps, headers)
@@ -518,6 +525,11 @@ def mark_internal(producer: Producer) -> Producer:
 def is_internal(producer: object) -> bool:
     """Return whether `mark_internal` has marked a producer."""
     return isinstance(producer, Producer) and producer._is_internal
+
+
+def known_topics(producer: Producer) -> list[str]:
+    """Return the topics to which an application's producer can send without its backend."""
+    return [] if producer._is_internal else list(producer._topics)
 
 
 def place_alone(

@@ -31,6 +31,7 @@ from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.record_serdes import declared_deserializers
+from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services import queue_topics
@@ -233,9 +234,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             SerializationError: The job cannot be serialized, or a declared topic could not read it.
             UnknownTopicOrPartitionError: The topic or the partition does not exist.
         """
-        self._subscription()
-        if not self._is_declared:
-            declare(self)
+        check_outside_transaction("schedule()", name_of(topic))
+        producer_options = prepare_scheduling(self)
         if skip_if_unfinished and is_remote(self._cluster):
             raise UnsupportedOperationError(
                 "skip_if_unfinished is not available on Apache Kafka, where a job that waits for a retry counts as "
@@ -245,7 +245,6 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             reject_argument(
                 "topic", topic, "a topic that this group reads, because skip_if_unfinished is set"
             )
-        check_outside_transaction("schedule()", name_of(topic))
         return schedule_of(self._cluster, self.group_id).add(
             topic,
             value,
@@ -259,7 +258,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             timezone=timezone,
             every=every,
             skip_if_unfinished=skip_if_unfinished,
-            producer_options=self._producer_options,
+            producer_options=producer_options,
         )
 
     def cancel(self, id: str) -> bool:
@@ -271,6 +270,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         Returns:
             Whether the call prevented the job. False if it is unknown, or was already enqueued or cancelled.
         """
+        check_outside_function("cancel()", WRITE_ADVICE)
         return schedule_of(self._cluster, self.group_id).cancel(id)
 
     def jobs(self, state: JobState) -> Iterator[QueuedJob[K_co, V_co]]:
@@ -541,6 +541,14 @@ def opened(group: ShareGroup) -> ShareGroup:
         with suppress(ReadOnlyError):
             declare(group)
     return group
+
+
+def prepare_scheduling(group: ShareGroup) -> Mapping[str, Any]:
+    """Declare a group that is about to get a scheduled job, and return the options with which to serialize it."""
+    group._subscription()
+    if not group._is_declared:
+        declare(group)
+    return group._producer_options
 
 
 def declare(group: ShareGroup) -> None:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.broker.requests.atomic_batches import TableRead
 from streamlog.client.cluster_core import backend_of, check_open, component_of, is_embedded, is_remote
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.handles import Handle
@@ -19,7 +20,7 @@ from streamlog.client.retrying import retried
 from streamlog.client.scheduling.index import Checkpoint, Entry, Index, find_topic, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
 from streamlog.client.scheduling.recurrence import recurrence_of
-from streamlog.client.scheduling.stored import Job, Summary, key_of, new_id, wall_us
+from streamlog.client.scheduling.stored import Job, Summary, decoded_job, key_of, new_id, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import (
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.record import Record
 
 ResultT = TypeVar("ResultT")
 EmptyT = TypeVar("EmptyT")
@@ -83,7 +85,14 @@ class Schedule:
         self._index: Index | None = None
         """A temporary index, for queries while this object has no elected mover."""
 
-    def add(
+    def add(self, topic: str | Handle, value: Any = None, key: Any = None, **options: Any) -> str:
+        """Store the result of `new_job`, as `ShareGroup.schedule` does. Return its ID."""
+        job_id, job = self.new_job(topic, value, key, **options)
+        self._writer.write(self.record_of(key_of(job_id), job))
+        self._wake_for(job)
+        return job_id
+
+    def new_job(
         self,
         topic: str | Handle,
         value: Any = None,
@@ -100,8 +109,8 @@ class Schedule:
         producer_options: Mapping[str, Any] | None = None,
         ends_with_topic: bool = False,
         skip_if_unfinished: bool = False,
-    ) -> str:
-        """Store a record that is to be written to `topic` later, as `ShareGroup.schedule` does. Return its ID."""
+    ) -> tuple[str, Job]:
+        """Return the ID and the job for a record that is to be written to `topic` later."""
         check_open(self._cluster)
         self._backend.check_may_write("scheduling a job")
         if sum(when is not None for when in (delay, at, cron, every)) != 1:
@@ -126,12 +135,39 @@ class Schedule:
             if declared is not None and declared.recurrence == recurrence:
                 due_us = declared.due_us or due_us  # the job's progress still applies
         topic_id = self._backend.topic(job.topic).topic_id if ends_with_topic else ""
-        self._writer.write(job_key, replace(job, topic_id=topic_id, due_us=due_us, recurrence=recurrence))
         if at is not None:
             check_due_time(self._runtime.clock, self._group_id, due_us // 1000)
-        if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
+        return job_id, replace(job, topic_id=topic_id, due_us=due_us, recurrence=recurrence)
+
+    def cancellation(self) -> Job:
+        """Return the job that replaces a cancelled one."""
+        return Job("", 0, None, None, (), due_us=wall_us(self._runtime) + CANCELLED_US)
+
+    def record_of(self, key: bytes, job: Job) -> Record:
+        """Return the record of a job, whose topic then exists."""
+        return self._writer.record_of(key, job)
+
+    def note_stored(self, record: Record) -> None:
+        """Note that the caller has stored a result of `record_of`."""
+        if (job := decoded_job(record.value)) is not None:
+            self._wake_for(job)
+
+    def _wake_for(self, job: Job) -> None:
+        if (job.due_us or 0) < wall_us(self._runtime) + 1000 * POLL_MS:
             self._wake()
-        return job_id
+
+    def look_up(self, key: bytes) -> tuple[int | None, TableRead]:
+        """Return the offset of a job if it is waiting, and the condition under which that remains true."""
+
+        def read(index: Index) -> tuple[int | None, TableRead]:
+            entry, checkpoint = index.entry(key), index.checkpoint
+            epoch = settled_view_of(self._backend.partition(self._name, 0)).leader_epoch
+            condition = TableRead(self._name, checkpoint.topic_id, [(epoch, checkpoint.position)], [key])
+            return entry.offset if entry.is_waiting else None, condition
+
+        while (found := self._read(read, None)) is None:
+            self.record_of(key, self.cancellation())  # a condition needs the topic
+        return found
 
     def cancel(self, job_id: str) -> bool:
         """Cancel a job, and return whether it was still waiting. `transfer` describes the race with the mover."""
@@ -144,8 +180,7 @@ class Schedule:
 
         if (earlier := self._read(checkpoint_if_waiting, None)) is None:
             return False
-        cancelled = Job("", 0, None, None, (), due_us=wall_us(self._runtime) + CANCELLED_US)
-        offset = self._writer.write(key, cancelled)
+        offset = self._writer.write(self.record_of(key, self.cancellation()))
         return self._read(lambda index: index.was_waiting(key, earlier, offset), False)
 
     def has(self, job_id: str) -> bool:

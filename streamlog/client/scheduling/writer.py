@@ -22,6 +22,7 @@ from streamlog.client.serde import to_bytes
 from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.errors import InvalidTopicError
+from streamlog.record import Record
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -77,8 +78,14 @@ class Writer:
         job.check(buffer.topic_config)
         return job
 
-    def write(self, key: bytes, job: Job) -> int:
-        """Store a job, wait until all in-sync replicas have it, and return its offset."""
+    def write(self, record: Record) -> int:
+        """Store a job's record, wait until all in-sync replicas have it, and return its offset."""
+        return (
+            self._producer(_WRITING).send(self._name, record.value, record.key, partition=0).result().offset
+        )
+
+    def record_of(self, key: bytes, job: Job) -> Record:
+        """Return a job's record, and prepare the schedule's topic for it."""
         image = find_topic(self._cluster, self._name)
         if image is None or image.topic_id != self._checked_topic_id:
             topics = DerivedTopics(self._cluster, [] if job.is_cancelled else [job.topic])
@@ -91,7 +98,7 @@ class Writer:
         if size_bytes > producer_backend_of(producer).buffer_of(self._name).message_bytes_max:
             topic = self._cluster.topic(self._name)
             topic.alter_config({MESSAGE_BYTES: max(2 * size_bytes, int(topic.config[MESSAGE_BYTES]))})
-        return producer.send(self._name, value, key, partition=0).result().offset
+        return Record(self._name, key=key, value=value)
 
     def _producer(self, options: dict[str, Any]) -> Producer:
         for known, producer in self._producers.copy():

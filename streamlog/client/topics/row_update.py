@@ -30,6 +30,7 @@ from streamlog.client.producing.producer import backend_of, place_alone
 from streamlog.client.producing.watched_topics import Write, report, watchers
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.record_sizes import explained
+from streamlog.client.topics.attempts import Attempts
 from streamlog.client.topics.stored_rows import Found
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import ConfigError, RecordTooLargeError, StreamlogTimeoutError, VersionConflictError
@@ -44,11 +45,8 @@ if TYPE_CHECKING:
     from streamlog.client.topics.topic_records import TopicRecords
     from streamlog.record import Record
 
-PAUSE_MS_MAX: Final = 32
 CLAIM_CONFLICTS: Final = 2
 """The number of conflicts after which a caller claims its key."""
-CLAIM_MS: Final = 10
-"""A claim lasts this long for each conflict so far, plus twice the time of the last attempt."""
 
 
 class RowUpdate:
@@ -59,7 +57,7 @@ class RowUpdate:
         value: The argument for the function if `needs_call`, and otherwise its last result.
         needs_call: Whether the driver must call the function and pass its result to `propose`.
         pause_ms: The time that the driver must wait before the next step.
-        conflicts: The number of attempts that have failed.
+        attempts: The conflicts so far, and the deadline.
     """
 
     def __init__(
@@ -81,13 +79,10 @@ class RowUpdate:
         self._default = default
         self._renew = renew
         self._runtime = runtime_of(cluster)
-        self._timeout_ms = producer.config.delivery_timeout_ms
-        self._begun_ms = self._called_ms = self._runtime.clock.monotonic_ms()
-        self._ticket = self._runtime.clock.wall_ns(), self._runtime.random.getrandbits(32)
+        self.attempts = Attempts(self._runtime, producer.config.delivery_timeout_ms)
         self._basis: CurrentRow | None = None
         """The row that the function was last given."""
         self._proposed: Record | None = None
-        self._attempt_ms = self._waited_ms = 0
         self._has_claimed = False
         self._partitions = self._rows.updated_partitions
         self._awaited: set[int] = set()
@@ -95,7 +90,7 @@ class RowUpdate:
         self.key = self._rows.canonical_key(key)
         self.value: Any = None
         self.needs_call = False
-        self.pause_ms = self.conflicts = 0
+        self.pause_ms = 0
         if renew is False:
             self._check_timestamp_type()
 
@@ -152,10 +147,10 @@ class RowUpdate:
             assert basis is not None
             record = self._records.serialized(self.value, self._given_key, None)
             self._proposed = self._rows.with_foreign_fields(basis.row, record)
-            self._attempt_ms = self._runtime.clock.monotonic_ms() - self._called_ms
+            self.attempts.end()
         self.needs_call = False
         self.pause_ms = 0
-        current = self._rows.for_update(self.key, self._ticket)
+        current = self._rows.for_update(self.key, self.attempts.ticket)
         if current.found.is_undecided:
             self._pause("a transaction that is still open has written to it")
             return False
@@ -163,12 +158,11 @@ class RowUpdate:
             if basis.row == current.row:
                 return not self._needs_write(current) or self._send(current, is_outdated=False)
             if not self._has_claimed:
-                if self.conflicts >= CLAIM_CONFLICTS:
+                if self.attempts.conflicts >= CLAIM_CONFLICTS:
                     return self._send(current, is_outdated=True)
                 self._note_conflict()
         self._basis = current
-        self._waited_ms = 0
-        self._called_ms = self._runtime.clock.monotonic_ms()
+        self.attempts.begin()
         self.value = self._value_of(current)
         self.needs_call = True
         return False
@@ -212,11 +206,8 @@ class RowUpdate:
             return False
         if self._renew is False and current.row is not None and record.value is not None:
             timestamp_ms = current.row.timestamp
-        if current.latest is not None:
-            # Between partitions, the later timestamp wins.
-            timestamp_ms = max(timestamp_ms, current.latest.timestamp + (current.latest.partition != number))
-        claims = self.conflicts >= CLAIM_CONFLICTS
-        claim_ms = 2 * self._attempt_ms + CLAIM_MS * self.conflicts if claims else 0
+        timestamp_ms = later_timestamp(current, number, timestamp_ms)
+        claim_ms = self.attempts.claim_ms(CLAIM_CONFLICTS)
         read_offset = OUTDATED if is_outdated else found.views[number].high_watermark
         try:
             produced = self._append(found, number, timestamp_ms, read_offset, claim_ms)
@@ -227,18 +218,12 @@ class RowUpdate:
                 timestamp_ms = produced.log_append_time
             stored = replace(record, partition=number, offset=produced.base_offset, timestamp=timestamp_ms)
             replica_of(self._cluster, record.topic).add_update(stored, found)
-            if watchers.get(record.topic):
-                written = RecordMetadata(record.topic, number, stored.offset, timestamp_ms)
-                report(
-                    Write(
-                        record.topic, found.topic_id, [record.key], [record.value], [written], is_plain=False
-                    )
-                )
+            report_stored(stored, found.topic_id)
             return True
         if must_wait:
             self._pause("earlier calls were still updating it")
         else:
-            self._has_claimed = claims
+            self._has_claimed = claim_ms > 0
             self._note_conflict()
         return False
 
@@ -267,34 +252,51 @@ class RowUpdate:
             found.views[number].leader_epoch,
             read_offset,
             [record.key, *[stored.key for stored in found.records if stored.key != record.key]],
-            self._ticket,
+            self.attempts.ticket,
             claim_ms,
-            self._waited_ms,
+            self.attempts.waited_ms,
         )
         batch = update_batch(record, timestamp_ms, condition)
         try:
-            return component_of(self._cluster, Appender).append(record.topic, number, batch, self._timeout_ms)
+            return component_of(self._cluster, Appender).append(
+                record.topic, number, batch, self.attempts.timeout_ms
+            )
         except RecordTooLargeError as error:
             raise error if error.indefinite else explained(self._cluster, error) from None
 
     def _note_conflict(self) -> None:
-        self.conflicts += 1
+        self.attempts.conflicts += 1
         self._check_deadline("it changed during each attempt")
 
     def _pause(self, reason: str) -> None:
         self._check_deadline(reason)
-        self.pause_ms = min(1 + self._waited_ms // 2, PAUSE_MS_MAX)
-        self._waited_ms += self.pause_ms
+        self.pause_ms = self.attempts.next_pause_ms()
 
     def _check_deadline(self, reason: str) -> None:
-        if self._runtime.clock.monotonic_ms() - self._begun_ms >= self._timeout_ms:
+        if self.attempts.is_overdue:
             raise StreamlogTimeoutError(
                 f"the row {self._given_key!r:.80} of {self._rows.topic!r} was not updated within "
-                f"{self._timeout_ms} ms, because {reason}",
+                f"{self.attempts.timeout_ms} ms, because {reason}",
                 topic=self._rows.topic,
-                timeout_ms=self._timeout_ms,
+                timeout_ms=self.attempts.timeout_ms,
                 indefinite=False,
             )
+
+
+def later_timestamp(current: CurrentRow, number: int, timestamp_ms: int) -> int:
+    """Return the timestamp with which a record in the partition `number` replaces a row."""
+    if (latest := current.latest) is None:
+        return timestamp_ms
+    return max(
+        timestamp_ms, latest.timestamp + (latest.partition != number)
+    )  # between partitions, the later wins
+
+
+def report_stored(row: Record, topic_id: str) -> None:
+    """Report a conditional write to the `process` workers that read its table."""
+    if watchers.get(row.topic):
+        written = RecordMetadata(row.topic, row.partition, row.offset, row.timestamp)
+        report(Write(row.topic, topic_id, [row.key], [row.value], [written], is_plain=False))
 
 
 def _fresh(default: Any) -> Any:

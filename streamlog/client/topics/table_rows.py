@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -16,12 +16,13 @@ from streamlog.client.groups.worker import current_worker
 from streamlog.client.reading.latest import LatestRecords
 from streamlog.client.reading.log_follower import ALL_FIELDS
 from streamlog.client.reading.record_decoder import RecordDecoder, records_in
+from streamlog.client.running_function import check_outside_function
 from streamlog.client.topics.class_versions import ClassVersions
 from streamlog.client.topics.overwrites import Overwrites, RowRead
 from streamlog.client.topics.stale_reads import QueryCheck, await_own_outputs
 from streamlog.client.topics.stored_rows import Found
 from streamlog.client.topics.table_replica import replica_of
-from streamlog.client.topics.topic_reading import Batch, decoded_singly
+from streamlog.client.topics.topic_reading import Batch, DecodingPolicy, decoded_singly
 from streamlog.client.transactions.queue import context_transactions
 from streamlog.columns import columns_of
 from streamlog.record import Record
@@ -30,6 +31,7 @@ from streamlog.runtime.nonblocking import check_may_block
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.key_claims import Ticket
+    from streamlog.core.replica.replica import ReplicaState
 
 _REMEDY: Final = "write a new value for its key, {key!r:.80}, or None to delete the row"
 
@@ -69,16 +71,34 @@ class TableRows:
 
     def items(self) -> Iterator[Batch]:
         """Return the decoded rows, and the errors of those that cannot be decoded."""
+        check_outside_function("items()")
+        rows = self.stored_items()[0]
+        if isinstance(worker := current_worker.get(), ProcessWorker):
+            rows.update(self._pending(worker))
+        return self._decoded(rows.values())
+
+    def stored_items(self) -> tuple[dict[bytes, Record], Sequence[ReplicaState]]:
+        """Return the latest record of each canonical key unless it has expired, and the partitions' offsets."""
         check_open(self._cluster)
         self.queries.run_if_due()
         replica = replica_of(self._cluster, self.topic)
         parts, views = replica.snapshot()
         rows = self._latest((record for part in parts for record in records_in(part)), len(views))
-        if isinstance(worker := current_worker.get(), ProcessWorker):
-            rows.update(self._pending(worker))
-        expired = replica.limits.expired_times()
-        live = (row for row in rows.values() if row.value is not None and row.timestamp not in expired)
-        return decoded_singly(self._decoder, live, _REMEDY + ', or pass on_error="skip"')
+        if expired := replica.limits.expired_times():
+            rows = {key: row for key, row in rows.items() if row.timestamp not in expired}
+        return rows, views
+
+    def decoded_items(self, rows: Iterable[Record]) -> list[tuple[Any, Any]]:
+        """Return the keys and values of some records, without the tombstones. Raises DeserializationError."""
+        return [
+            (row.key, row.value)
+            for row in DecodingPolicy("items", "raise").records(self._decoded(rows, _REMEDY))
+        ]
+
+    def _decoded(
+        self, rows: Iterable[Record], remedy: str = _REMEDY + ', or pass on_error="skip"'
+    ) -> Iterator[Batch]:
+        return decoded_singly(self._decoder, (row for row in rows if row.value is not None), remedy)
 
     def latest_records(self, keys: list[bytes]) -> dict[bytes, Record]:
         """Return the latest stored record of some canonical keys, including tombstones and expired rows."""
@@ -86,7 +106,7 @@ class TableRows:
         return self._latest(found.records, len(found.views))
 
     def for_update(self, canonical: bytes, ticket: Ticket) -> CurrentRow:
-        """Read a row for `update`."""
+        """Read a row for `update` or `transact`."""
         check_open(self._cluster)
         await_own_outputs(self._cluster, self.topic, [canonical], self.spelling, is_lookup=True)
         current = CurrentRow(*self._stored(canonical, (canonical, ticket)))
@@ -107,6 +127,7 @@ class TableRows:
 
     def _look_up(self, key: Any, reads_value: bool = True) -> Record | None:
         """Return a row as the caller sees it, and note the read for the caller's commit."""
+        check_outside_function("get()" if reads_value else "`in`")
         if self._decoder.may_block:
             check_may_block()
         check_open(self._cluster)

@@ -20,6 +20,7 @@ from streamlog.client.handles import (
     V,
 )
 from streamlog.client.partition import PartitionInfo
+from streamlog.client.running_function import check_outside_function
 from streamlog.client.topic_metadata import PartitionedTopic
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import SerializationError, UnsupportedOperationError
@@ -381,6 +382,7 @@ class Topic(PartitionedTopic[K, V]):
         from streamlog.client.arrow.export import TopicView
         from streamlog.client.topics.stale_reads import await_own_outputs
 
+        check_outside_function("a read of Arrow data")
         if self._cluster is not None:
             await_own_outputs(self._cluster, self.name)
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)

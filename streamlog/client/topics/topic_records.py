@@ -16,6 +16,7 @@ from streamlog.client.reading.record_decoder import RecordDecoder
 from streamlog.client.record_serdes import (
     RecordSerializer,
 )
+from streamlog.client.running_function import check_outside_function
 from streamlog.client.services.appender import Appender
 from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.record_sizes import any_size, check_fits, explained
@@ -90,6 +91,11 @@ class _Writer:
         return self._created[0]
 
 
+def placing_producer(cluster: ClusterClients) -> Producer:
+    """Return the producer that chooses the partitions of the records that a cluster's topics write."""
+    return component_of(cluster, _Writer).producer()
+
+
 class TopicRecords:
     """Writes and reads the records of one topic in its formats. Thread-safe."""
 
@@ -100,6 +106,7 @@ class TopicRecords:
         self.cluster = cluster
         self._name = name
         self._formats = formats or _UNDECLARED
+        self.is_table = self._formats.is_table
         self._is_remote = is_remote(cluster)
         self._serializer = RecordSerializer(
             None,
@@ -155,8 +162,7 @@ class TopicRecords:
         if renew is not None and not isinstance(renew, bool):
             raise invalid_argument("renew", renew, "True, False or None")
         check_outside_transaction("update()", self._name)
-        producer = component_of(self.cluster, _Writer).producer()
-        update = RowUpdate(self.cluster, self, producer, key, function, default, renew)
+        update = RowUpdate(self.cluster, self, placing_producer(self.cluster), key, function, default, renew)
         update.step()
         return update
 
@@ -213,6 +219,7 @@ class TopicRecords:
         on_error: str | Callable[[Record, Exception], Any],
     ) -> TopicReading:
         """Check the arguments of `Topic.read`, and return its implementation."""
+        check_outside_function("read()")
         if self._formats.is_table:
             self.rows.queries.run_if_due()
         return TopicReading(self.cluster, self._decoder, key, since, until, last, on_error)

@@ -15,6 +15,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Literal
 
+from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
 from streamlog.errors import ClosedError, IllegalStateError, ProducerBusyError
 
 if TYPE_CHECKING:
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
     from streamlog.config import ProducerConfig
     from streamlog.runtime import Waiter
     from streamlog.runtime.clock import Clock
+
+_TRANSACT_CALLS: Final = frozenset({"write()", "update()", "schedule()", "INSERT"})
+"""The calls for which `transact` has a counterpart."""
 
 
 class Entry:
@@ -146,25 +150,26 @@ def context_transactions() -> Sequence[TransactionQueue]:
     return [entry.queue for entry in entries if entry in entry.queue and not entry.queue._is_closed]
 
 
-def check_outside_transaction(call: str, topic: str, *, is_row: bool = False) -> None:
+def check_outside_transaction(call: str, topic: str | None, *, is_row: bool = False) -> None:
     """Raise IllegalStateError if the caller has an open transaction, which `call`, such as `"append()"`, is not in.
 
     `is_row` marks the `write` of a table's row. An asyncio method must call this in its task's context.
     """
+    check_outside_function(call, WRITE_ADVICE)
     for queue in context_transactions():
         if queue.allowed_writes == "none":
-            advice = (
-                "use producer.send with that producer. For an independent record, use a plain producer, or "
-            )
-            advice += f"call {call} outside the block"
+            advice = "use producer.send with that producer"
+            if call in _TRANSACT_CALLS:
+                advice += ", or replace the block with cluster.transact() in a directory with one broker"
+            advice += f". For an independent record, use a plain producer, or call {call} outside the block"
         elif queue.allowed_writes == "rows" and not is_row:
             advice = "return the record from the process() handler. For an independent record, use a plain "
             advice += "producer, or pass exactly_once=False"
         else:
             continue
         raise IllegalStateError(
-            f"{call} on {topic!r} cannot be part of the open transaction of {queue._transactional_id!r}, so an "
-            f"abort would not undo it; {advice}",
+            f"{call if topic is None else f'{call} on {topic!r}'} cannot be part of the open transaction of "
+            f"{queue._transactional_id!r}, so an abort would not undo it; {advice}",
             topic=topic,
             is_mistake=True,
         )

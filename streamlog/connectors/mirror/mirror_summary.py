@@ -77,8 +77,8 @@ def table_cautions(source: Cluster, target: Cluster, topics: Iterable[str]) -> l
     if not tables:
         return []
     return [
-        f"update() is not available on Kafka; if a program calls it on {' or '.join(tables)}, send each change to "
-        "a topic with the row's key, and apply it to the table with cluster.process()"
+        f"update() and transact() are not available on Kafka; if a program uses them on {' or '.join(tables)}, "
+        "send each change to a topic with the row's key, and apply it to the table with cluster.process()"
     ]
 
 

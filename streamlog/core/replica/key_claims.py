@@ -7,7 +7,7 @@ order of updates, so they are neither stored nor replicated.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 Ticket = tuple[int, int]
@@ -31,6 +31,9 @@ class KeyClaims:
     def __init__(self) -> None:
         self._claims: dict[Hashable, _Claim] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._claims)
+
     def must_wait(self, key: Hashable, ticket: Ticket, waited_ms: int, now_ms: int) -> bool:
         """Return whether an older caller has claimed a key.
 
@@ -45,11 +48,12 @@ class KeyClaims:
             return False
         return claim.ticket < ticket
 
-    def claim(self, key: Hashable, ticket: Ticket, duration_ms: int, now_ms: int) -> None:
-        """Reserve a key for a caller during `duration_ms`. Call this only if `must_wait` has returned False for it."""
+    def claim(self, keys: Iterable[Hashable], ticket: Ticket, duration_ms: int, now_ms: int) -> None:
+        """Reserve keys for a caller during `duration_ms`. `must_wait` must have returned False for each."""
         self._claims = {other: claim for other, claim in self._claims.items() if now_ms < claim.until_ms}
-        self._claims[key] = _Claim(ticket, duration_ms, now_ms + duration_ms)
+        self._claims.update(dict.fromkeys(keys, _Claim(ticket, duration_ms, now_ms + duration_ms)))
 
-    def release(self, key: Hashable) -> None:
-        """End the claim on a key that has been updated."""
-        self._claims.pop(key, None)
+    def release(self, keys: Iterable[Hashable]) -> None:
+        """End the claims on keys that have been updated."""
+        for key in keys:
+            self._claims.pop(key, None)

@@ -7,11 +7,13 @@ from collections import Counter, defaultdict
 
 import streamlog
 from tests.acceptance.power_loss.workload import (
+    COUNTERS,
     OPTIONS,
     PARTITIONS,
     RECORDS_PER_TRANSACTION,
     ROWS,
     TOPICS,
+    declare_counters,
     declare_rows,
     word_count,
 )
@@ -54,6 +56,8 @@ def _check_directory(path, events, sync, reads_first):
             yield from _check_offsets(cluster.consumer_group("g", TOPICS).offsets(), logs, reported)
         if "words" in topics:
             yield from _check_word_count(cluster)
+        if "counted" in topics:
+            yield from _check_counters(cluster, reported)
         if "rows" in topics:
             yield from _check_rows(cluster, reported)
     with streamlog.open(path, mode="r") as reader:
@@ -121,6 +125,17 @@ def _check_rows(cluster, reported):
             yield "wrong lookup", f"row {key} is {found}, not {scanned.get(key)}"
         if int(found or -1) < newest:
             yield "lost record", f"row {key} of step {newest}"
+
+
+def _check_counters(cluster, reported):
+    """Each `transact` has counted in all rows and in the log, or in none."""
+    counters, log = declare_counters(cluster)
+    logged = [int(record.value) for record in log.read()]
+    totals = [counters.get(key, 0) for key in range(COUNTERS)]
+    if logged != list(range(1, len(logged) + 1)) or set(totals) != {len(logged)}:
+        yield "partial transact", f"the rows are {totals}, and the log has {logged}"
+    if max(reported["counted"], default=[0]) > [len(logged)]:
+        yield "lost transaction", f"the transact after number {len(logged)}"
 
 
 def _check_word_count(cluster):

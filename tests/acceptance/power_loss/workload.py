@@ -25,6 +25,7 @@ TOPICS = ["replicated", "unreplicated"]
 PARTITIONS = [(topic, number) for topic in TOPICS for number in range(3)]
 RECORDS_PER_TRANSACTION = 3
 ROWS = 120
+COUNTERS = 6
 PHASES = ["create", "killed", "killed", "closed"]
 
 
@@ -39,6 +40,11 @@ def declare_rows(cluster):
     return cluster.declare_topic(
         "rows", key=int, value=str, table=True, partitions=2, replication_factor=factor, index=True
     )
+
+
+def declare_counters(cluster):
+    counters = cluster.declare_topic("counters", key=int, value=int, table=True, partitions=3)
+    return counters, cluster.declare_topic("counted", value=str)
 
 
 class Abort(Exception):
@@ -63,6 +69,7 @@ class Workload:
         steps = [self.send] * 12 + [self.transact] * 8 + [self.commit_offsets] * 5
         steps += [self.create_and_delete_topic] * 2 + [self.count_words, cluster.clean]
         steps += [self.update_rows, self.update_rows, cluster.clean] * self.has_index
+        steps += [self.count_atomically] * 6 * (len(cluster.brokers) == 1)
         self.rng.shuffle(steps)
         self.cluster = cluster
         with (
@@ -116,6 +123,18 @@ class Workload:
         rows = declare_rows(self.cluster)
         self.producer.send_many(rows, [(key, f"{self.step_number:040}") for key in range(ROWS)]).result()
         self.report("rows", self.step_number)
+
+    def count_atomically(self):
+        counters, log = declare_counters(self.cluster)
+
+        def count(transaction):
+            for key in range(COUNTERS):
+                total = transaction.get(counters, key, 0) + 1
+                transaction.write(counters, total, key=key)
+            transaction.write(log, str(total).ljust(self.rng.choice([10, 9_000, 20_000])))
+            return total
+
+        self.report("counted", self.cluster.transact(count))
 
     def count_words(self):
         words = [

@@ -71,6 +71,21 @@ def test_record_is_stored_once(scene, options):
     assert scene.values() == [b"a", b"b"]
 
 
+@pytest.mark.parametrize("lost", [frames.Produce, frames.Results])
+def test_transact_is_stored_once(scene, lost):
+    rows = scene.guest.declare_topic("rows", key=int, value=int, table=True, partitions=2)
+
+    def count(transaction):
+        transaction.write("t", b"counted")
+        for key in range(4):
+            transaction.write(rows, transaction.get(rows, key, 0) + 1, key=key)
+
+    scene.lose(lambda frame: isinstance(frame, lost))
+    scene.guest.transact(count)
+    scene.guest.transact(count)
+    assert (scene.values(), dict(rows.items())) == ([b"counted"] * 2, dict.fromkeys(range(4), 2))
+
+
 def test_transaction_is_committed_once_and_its_futures_succeed(scene):
     producer = scene.guest.producer(transactional_id="x", linger_ms=10_000)
     futures = []

@@ -102,7 +102,9 @@ def test_tables_get_a_caution_about_update_on_kafka(cluster, kafka):
     cluster.declare_topic("prices", key=str, value=int, table=True, partitions=2)
     assert predicted_mirror(cluster, kafka, topics="orders").cautions == ()
     [caution] = predicted_mirror(cluster, kafka).cautions
-    assert caution.startswith("update() is not available on Kafka") and "on 'prices'," in caution
+    assert (
+        caution.startswith("update() and transact() are not available on Kafka") and "on 'prices'," in caution
+    )
     assert streamlog.mirror(cluster, ":memory:").cautions == ()
 
 

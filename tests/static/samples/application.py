@@ -213,6 +213,14 @@ async def declared_with_asyncio(cluster: streamlog.aio.Cluster) -> None:
 def table_rows(cluster: streamlog.Cluster) -> None:
     stock = cluster.declare_topic("stock", key=str, value=int, table=True)
     seats = cluster.declare_topic("seats", key=str, value=str, table=True)
+
+    def sell(transaction: streamlog.TableTransaction) -> int:
+        assert_type(transaction.get(stock, "tea"), int | None)
+        assert_type(transaction.items(stock), list[tuple[str, int]])
+        transaction.write(seats, None, key="12A")
+        return assert_type(transaction.get(stock, "tea", 0), int)
+
+    assert_type(cluster.transact(sell), int)
     assert_type(stock.get("tea"), int | None)
     assert_type(stock.get("tea", 0), int)
     assert_type(stock.items(on_error="skip"), list[tuple[str, int]])

@@ -85,3 +85,7 @@ def declared_topics(cluster: streamlog.Cluster) -> None:
     stock.update("tea", lambda count: count - 1)  # wrong
     stock.update("tea", lambda count: "none", default=0)  # wrong
     stock.update(7, lambda count: 1)  # wrong
+    cluster.transact(lambda transaction: transaction.write(stock, "none", key="tea"))  # wrong
+    cluster.transact(lambda transaction: transaction.write(orders, Invoice(1)))  # wrong
+    cluster.transact(lambda transaction: transaction.get(stock, 7))  # wrong
+    cluster.transact(lambda transaction: transaction.schedule(None, orders, 1, delay=1))  # wrong

@@ -1,0 +1,61 @@
+"""The `transact` method of `Cluster`. Its implementation builds on this package, so it is imported by name."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster_core import ClusterCore
+from streamlog.client.handles import T
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streamlog.client.cluster.registry import OpenCluster
+    from streamlog.client.transact.table_transaction import TableTransaction
+
+CALLS: Final = "streamlog.client.transact.calls"
+
+
+class TransactMixin(ClusterCore):
+    """The `transact` method of `Cluster`."""
+
+    _opened: OpenCluster
+
+    def transact(self, function: Callable[[TableTransaction], T]) -> T:
+        """Call `function(transaction)`, and store all its writes in one commit, as if nothing else had run meanwhile.
+
+        This method is thread-safe, and needs a directory with one broker. If another writer changes a row that the
+        function has read or written, the function is called again, so it should have no other side effects. If it
+        raises an exception, nothing is stored.
+
+        Args:
+            function: A plain function, which reads and writes only through its `TableTransaction`.
+
+        Returns:
+            The result of the function's last call.
+
+        Raises:
+            UnsupportedOperationError: The cluster has several brokers, or is on `kafka://`.
+            IllegalStateError: The function reads or writes without its transaction. Or the caller is in a producer's
+                transaction, or in an exactly-once `process` handler.
+            ConfigError: The function is a generator or a coroutine function, or uses another cluster's topic.
+            RecordTooLargeError: A record exceeds `max.message.bytes`, or all exceed 10,000 records or 8 MiB.
+            StreamlogTimeoutError: The function has had 200 conflicts, or two minutes have passed. If the error is
+                `indefinite`, either all records or none were stored.
+
+        Example:
+            ```python
+            def pay(transaction):
+                transaction.write(balances, transaction.get(balances, "alice", 0) - 5, key="alice")
+                transaction.write(balances, transaction.get(balances, "bob", 0) + 5, key="bob")
+
+            cluster.transact(pay)
+            ```
+        """
+        from importlib import import_module
+
+        self._check_open()
+        self._backend.check_may_write("transact()")
+        producers = [one for handle in list(self._opened.handles) for one in list(handle._producers)]
+        result: T = import_module(CALLS).transact(self, function, producers)
+        return result

@@ -1,0 +1,220 @@
+"""`transact` stores all of a function's writes or none, as if nothing else had run meanwhile."""
+
+import asyncio
+import random
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context
+from functools import partial
+
+import pytest
+
+from streamlog import aio
+from streamlog.aio.waiting import Workers
+from streamlog.client.services.appender import Appender
+from streamlog.client.transact.calls import _Calls
+from streamlog.errors import IllegalStateError, UnsupportedOperationError
+from tests.laws.cells import cells
+from tests.laws.rivals import KEY, RIVALS, before_next_call, declare, in_a_directory
+from tests.support.open_transactions import OtherTransaction
+
+
+def directly(cluster, function):
+    return cluster.transact(function)
+
+
+def in_a_task(cluster, function):
+    async def main():
+        workers = Workers()
+        try:
+            return await aio.Cluster(workers, cluster).transact(function)
+        finally:
+            workers.close()
+
+    return asyncio.run(main())
+
+
+def transacting(cluster, table):
+    cluster.transact(lambda transaction: transaction.write(table, 20, key=KEY))
+
+
+def stored_events(cluster):
+    """Return the events, including any aborted ones."""
+    group = cluster.consumer_group(str(uuid.uuid4()), ["events"], value_deserializer="str")
+    with group.consumer(stop_at_end=True, isolation_level="read_uncommitted") as consumer:
+        return sorted(record.value for record in consumer)
+
+
+def declare_events(cluster):
+    return cluster.declare_topic("events", value=str, partitions=2)
+
+
+ROUTES = {"blocking": directly, "asyncio": in_a_task}
+INDEXES = {"copy": False, "index": True}
+READS = {
+    "get": lambda transaction, table: transaction.get(table, KEY, 0),
+    "items": lambda transaction, table: dict(transaction.items(table)).get(KEY, 0),
+}
+# Only the broker can notice what happens just before the batch is sent.
+STAGES = {"after_function": (_Calls, "_commit"), "before_sending": (Appender, "append")}
+
+
+@cells(
+    rival={**RIVALS, "transact": (transacting, [10, 20])},
+    stage=STAGES,
+    read=READS,
+    target={"same_row": "counts", "other_table": "copies"},
+    index=INDEXES,
+    route=ROUTES,
+    where=lambda **names: (
+        in_a_directory(**names) and (names["rival"], names["read"]) != ("other_key", "items")
+    ),
+    sample=60,
+)
+def test_writes_rest_on_current_rows(cluster, rival, stage, read, target, index, route, monkeypatch):
+    interfere, expected = rival
+    table, events = declare(cluster, index=index), declare_events(cluster)
+    copies = cluster.declare_topic("copies", key=int, value=int, table=True, partitions=2)
+    written = table if target == "counts" else copies
+    table.write(10, key=KEY)
+    before_next_call(monkeypatch, *stage, lambda: interfere(cluster, table))
+    seen = []
+
+    def copy(transaction):
+        seen.append(read(transaction, table))
+        transaction.write(events, f"read {seen[-1]}")
+        transaction.write(written, seen[-1] + 1, key=KEY)
+        return seen[-1]
+
+    assert route(cluster, copy) == expected[-1]
+    assert seen == expected
+    assert (written.get(KEY), stored_events(cluster)) == (expected[-1] + 1, [f"read {expected[-1]}"])
+
+
+@cells(read=READS, raises={"result": False, "exception": True}, where=in_a_directory, sample=4)
+def test_outcome_without_writes_is_validated(cluster, read, raises):
+    table = declare(cluster)
+    seen = []
+
+    def check(transaction):
+        seen.append(read(transaction, table))
+        if len(seen) == 1:
+            Context().run(table.write, 20, key=KEY)
+        if raises:
+            raise LookupError(seen[-1])
+        return seen[-1]
+
+    if raises:
+        with pytest.raises(LookupError, match="20"):
+            cluster.transact(check)
+    else:
+        assert cluster.transact(check) == 20
+    assert seen == [0, 20]
+
+
+@cells(read=READS, commits={"commit": True, "abort": False}, index=INDEXES, where=in_a_directory, sample=8)
+def test_read_waits_for_an_open_transaction(cluster, read, commits, index, monkeypatch):
+    table = declare(cluster, index=index)
+    table.write(10, key=KEY)
+    seen = []
+    with OtherTransaction(cluster) as other:
+        other.send(table, 20, KEY)
+        before_next_call(monkeypatch, _Calls, "_pause", lambda: other.end(commits))
+        cluster.transact(lambda transaction: seen.append(read(transaction, table)))
+    assert seen == [20 if commits else 10]
+
+
+@cells(index=INDEXES, route=ROUTES, seed={"1": 1, "2": 2}, where=in_a_directory, sample=4)
+def test_random_history_is_serializable(cluster, index, route, seed):
+    """The offsets of a log with one partition give the order of the commits, in which each read must be repeatable."""
+    tables = [
+        cluster.declare_topic(name, key=int, value=int, table=True, partitions=3, index=index)
+        for name in "ab"
+    ]
+    commits = cluster.declare_topic("commits", value=int)
+
+    def run(number):
+        rng = random.Random(f"{seed} {number}")
+        kinds = rng.choices(["get", "items", "write", "delete"], [6, 1, 4, 1], k=rng.randint(2, 5))
+        steps = [(kind, rng.randrange(2), rng.randrange(4)) for kind in kinds]
+
+        def function(transaction):
+            results = []
+            for kind, table, key in steps:
+                if kind == "get":
+                    results.append(transaction.get(tables[table], key))
+                elif kind == "items":
+                    results.append(dict(transaction.items(tables[table])))
+                else:
+                    transaction.write(tables[table], number if kind == "write" else None, key=key)
+            if number % 4:
+                transaction.write(commits, number)
+            return results
+
+        if number % 4 == 0:
+            steps = [step for step in steps if step[0] in ("get", "items")]
+        return steps, route(cluster, function)
+
+    def replay(state, number):
+        state = [dict(rows) for rows in state]
+        results = []
+        for kind, table, key in outcomes[number][0]:
+            if kind in ("get", "items"):
+                results.append(state[table].get(key) if kind == "get" else dict(state[table]))
+            elif kind == "write":
+                state[table][key] = number
+            else:
+                state[table].pop(key, None)
+        return state, results == outcomes[number][1]
+
+    with ThreadPoolExecutor(6) as pool:
+        outcomes = list(pool.map(run, range(120)))
+    order = [record.value for record in commits.read()]
+    assert sorted(order) == [number for number in range(120) if number % 4]
+    states = [[{}, {}]]
+    for number in order:
+        state, is_equal = replay(states[-1], number)
+        assert is_equal, number
+        states.append(state)
+    assert [dict(table.items()) for table in tables] == states[-1]
+    assert all(any(replay(state, number)[1] for state in states) for number in range(0, 120, 4))
+
+
+def send_into_open_batch(cluster, table):
+    producer = cluster.producer(linger_ms=60_000)
+    producer.send("counts", b"1", key=b"8")
+    return lambda: producer.send("counts", b"2", key=b"8")
+
+
+OUTSIDE = {
+    "get": lambda cluster, table: lambda: table.get(KEY),
+    "in": lambda cluster, table: lambda: KEY in table,
+    "items": lambda cluster, table: table.items,
+    "read": lambda cluster, table: table.read,
+    "write": lambda cluster, table: lambda: table.write(1, key=KEY),
+    "update": lambda cluster, table: lambda: table.update(KEY, abs, 1),
+    "append": lambda cluster, table: partial(cluster.event_store("log").append, b"k", [b"v"]),
+    "history": lambda cluster, table: partial(cluster.event_store("log").read, b"k"),
+    "schedule": lambda cluster, table: lambda: cluster.share_group("q", ["events"]).schedule("events", b"", delay=1),
+    "cancel": lambda cluster, table: lambda: cluster.share_group("q", ["events"]).cancel("job"),
+    "send": lambda cluster, table: partial(cluster.producer().send, table, 1, key=KEY),
+    "send_to_batch": send_into_open_batch,
+    "send_many": lambda cluster, table: partial(cluster.producer().send_many, table, [(KEY, 1)]),
+    "sql": lambda cluster, table: lambda: cluster.sql("SELECT * FROM counts"),
+    "transact": lambda cluster, table: lambda: transacting(cluster, table),
+}  # fmt: skip
+
+
+@cells(prepare=OUTSIDE, route=ROUTES, where=in_a_directory, sample=15)
+def test_call_outside_the_transaction_is_refused(cluster, prepare, route):
+    table, events = declare(cluster), declare_events(cluster)
+    call = prepare(cluster, table)
+    with pytest.raises(IllegalStateError, match="cannot be part of the transaction of transact"):
+        route(cluster, lambda transaction: (transaction.write(events, "begun"), call()))
+    assert table.get(KEY) is None and stored_events(cluster) == []
+
+
+@cells(where=lambda backend: backend == "kafka", sample=1)
+def test_function_is_not_called_on_kafka(cluster):
+    with pytest.raises(UnsupportedOperationError, match="process"):
+        cluster.transact(pytest.fail)
