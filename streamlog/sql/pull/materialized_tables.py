@@ -30,6 +30,7 @@ from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.common.volatility import is_deterministic
+from streamlog.sql.persistent.simple.group_by import NULL_STORE, STORE
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.values.described_values import BINARY_FORMATS
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from streamlog.streams.for_sql.programs import Streams
     from streamlog.streams.for_sql.running import StoreView
 
-STORE: Final = "groups"
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT")
 """Types for which equal values serialize to equal keys."""
 _MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
@@ -90,7 +90,7 @@ class MaterializedTable:
         }
         """The result columns that are part of the key, with their positions in it."""
         self._types = [persistent.plan.rows.check(group).type for group in persistent.plan.groups]
-        self._view: tuple[Streams, StoreView] | None = None
+        self._view: tuple[Streams, list[StoreView]] | None = None
         self._compared: list[_Compared] = []
         self.parameters: Parameters = ()
         self.lookup: KeyLookup | None = None
@@ -127,7 +127,10 @@ class MaterializedTable:
         found = None
         if app is not None and not follows and self.topic.is_in_values(names):
             if self._view is None or self._view[0] is not app:
-                self._view = app, app.store(STORE)
+                self._view = (
+                    app,
+                    [app.store(name) for name in (STORE, NULL_STORE) if name in app.program.aggregates],
+                )
             with suppress(IllegalStateError):  # The query has only just started, so read its topic instead.
                 found = self._stored(self._view[1])
         if found is None:
@@ -143,19 +146,22 @@ class MaterializedTable:
             part = Columns(self.topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
             yield len(keys), self.topic.block(part, names)
 
-    def _stored(self, view: StoreView) -> tuple[list[bytes], list[bytes | None]] | None:
+    def _stored(self, views: list[StoreView]) -> tuple[list[bytes], list[bytes | None]] | None:
         """Return keys and values in the topic's format, or None if some windows may have been evicted."""
         since_ms, until_ms = 0, None
+        if any(comparison.column in self._groups for comparison in self._compared):
+            views = views[:1]  # No comparison is true for NULL.
         if self._is_windowed:
             since_ms, until_ms = self._span()
-            if since_ms < view.kept_since_ms:
+            if since_ms < max(view.kept_since_ms for view in views):
                 return None
         keys, states = [], []
         listed = self._listed_keys()
         for start, end in self._ranges() if listed is None else ((key, key + b"\0") for key in listed):
-            some_keys, some_states = view.written(start, end, since_ms, until_ms)
-            keys += some_keys
-            states += some_states
+            for view in views:
+                some_keys, some_states = view.written(start, end, since_ms, until_ms)
+                keys += some_keys
+                states += some_states
             if keys and listed is None:
                 break
         return keys, self._results(_Batch(keys, states))  # type: ignore[arg-type]

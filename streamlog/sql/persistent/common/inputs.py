@@ -37,8 +37,8 @@ from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.persistent.common.uuid_keys import key_respeller
 from streamlog.sql.typedefs import Block, SqlValue
-from streamlog.streams.for_sql.programs import SourceNode, plain_name
-from streamlog.streams.for_sql.rows import has_none, read_only
+from streamlog.streams.for_sql.programs import ALL, Node, SourceNode, plain_name
+from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
 from streamlog.streams.for_sql.steps import batches
 
 if TYPE_CHECKING:
@@ -262,6 +262,10 @@ class SingleSource:
         """
         return flow_of(app, self._side, {name: name for name in names}, keeps)
 
+    def flow_of_keys(self, app: Streams, names: Sequence[str], has_key: bool) -> RowFlow:
+        """Return the rows of a stream whose records have a key, or those whose records have none."""
+        return flow_of(app, self._side, {name: name for name in names}, has_key=has_key)
+
     def flow_with_keys_of_tombstones(self, app: Streams, names: Sequence[str]) -> RowFlow:
         """Return the rows of a stream, in which a record without a value is a row with only its key columns."""
         side = msgspec.structs.replace(self._side, has_values=False)
@@ -275,6 +279,7 @@ def flow_of(
     keeps: bool = True,
     partitions: int | None = None,
     key: str | None = None,
+    has_key: bool | None = None,
 ) -> RowFlow:
     """Build the flow of rows for one source.
 
@@ -285,6 +290,7 @@ def flow_of(
         keeps: Whether a table stores the latest row per key.
         partitions: The partition count to repartition to, if any.
         key: The query's name for the key column. It is given only for the sources of a join.
+        has_key: Selects the records with a key, or those without one.
     """
     source = side.source
     not_in_values = [name for name, own in columns.items() if not source.are_fields([own])]
@@ -300,6 +306,8 @@ def flow_of(
     )
     format: Any = JsonRows(app.program, schema)
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
+    if has_key is not None:
+        stream = _by_presence_of_key(stream, has_key)
     if side.is_table:
         app.program.table_topics.add(source.name)
         if side.keys.captured_table is not None:
@@ -338,6 +346,22 @@ def flow_of(
             app.program.declare_input(source.name, store=store)
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
     return RowFlow(of, schema, side.is_table, keys, None if moves else source.joined_partitions)
+
+
+def _by_presence_of_key(stream: Stream[Any, Any], has_key: bool) -> Stream[Any, Any]:
+    """Keep the records of a source that have a key, or those that have none, without decoding any."""
+
+    def operate(rows: RowBatch) -> RowBatch | None:
+        if not has_none(rows.keys):
+            return rows if has_key else None
+        return rows.where([(key is not None) == has_key for key in rows.keys])
+
+    assert isinstance(stream.node, SourceNode)
+    stream.node.drives_time = not has_key  # Such records are rare, so the others must close their windows.
+    node = Node(
+        "keyed" if has_key else "keyless", [stream.node], lambda _: operate, passes=ALL, is_by_row=True
+    )
+    return stream.program.stream(stream.program.add(node), stream.key_format, stream.value_format)
 
 
 def count_tombstones(flow: RowFlow, sides: Sequence[QuerySource]) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from decimal import Decimal
 from itertools import compress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Plan
@@ -31,16 +31,27 @@ from streamlog.streams.for_sql.steps import add_aggregation
 if TYPE_CHECKING:
     from streamlog.streams.for_sql.programs import Batch
 
+STORE: Final = "groups"
+NULL_STORE: Final = "null-group"
+"""The store for the records without a key, if a query groups by the record key."""
+
 
 class GroupBy:
     """The grouping and aggregation of one query."""
 
     def __init__(
-        self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool, is_standard: bool
+        self,
+        plan: Plan,
+        rows: RowExpressions,
+        target: Declaration,
+        store: str,
+        is_by_key: bool,
+        is_standard: bool,
     ) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan = plan
         self._rows = rows
+        self._store = store
         self._is_by_key = is_by_key
         self._is_standard = is_standard
         self._encode = target.encoder(keeps_zones=True)
@@ -88,7 +99,7 @@ class GroupBy:
         has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
             of,
-            "groups",
+            self._store,
             self._states.aggregates,
             key,
             of.key_format if key is None else of.program.key_format(None),

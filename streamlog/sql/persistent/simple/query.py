@@ -41,9 +41,16 @@ from streamlog.sql.persistent.common.outputs import (
 )
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
-from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups, limits_count
+from streamlog.sql.persistent.simple.group_by import (
+    NULL_STORE,
+    STORE,
+    GroupBy,
+    check_tables,
+    deletes_empty_groups,
+    limits_count,
+)
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.for_sql.programs import EACH, HookedStreams, Hooks, Streams
+from streamlog.streams.for_sql.programs import EACH, HookedStreams, Hooks, StreamOrTable, Streams
 from streamlog.streams.for_sql.programs import Table as StreamsTable
 from streamlog.streams.for_sql.steps import batches
 
@@ -274,7 +281,8 @@ class SimpleQuery:
         groups = self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
-        if self.query.is_distinct or self.rules != KSQLDB:  # A record can lack a key.
+        has_outer_join = any(join.kind != "INNER" for join in self.query.joins)
+        if self.query.is_distinct or (has_outer_join and self.rules != KSQLDB):  # A record can lack a key.
             return False
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
@@ -331,12 +339,9 @@ class SimpleQuery:
         target = target.bound(cluster)
         plan, query = self.plan, self.query
         app = HookedStreams(cluster, name, hooks, exactly_once)
-        is_by_key = plan.is_grouped and self._is_by_key(cluster)
-        names = self._names
-        if is_by_key:
-            names = plan.rows.used(
-                [expression for expression in plan.inputs if expression is not plan.groups[0]]
-            )
+        if plan.is_grouped:
+            self._add_groups(app, target)
+            return app
         columns = dict(zip(target.order, plan.selected, strict=True))
         keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
         has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
@@ -345,29 +350,12 @@ class SimpleQuery:
             [columns[name].expression for name in target.keys.names] if encodes_keys else query.partition_by
         )
         if keyed := self._source_of_tombstones(keys):
-            flow = keyed.flow_with_keys_of_tombstones(app, names)
+            flow = keyed.flow_with_keys_of_tombstones(app, self._names)
         else:
-            flow = self._source.flow(app, names, keeps=plan.is_grouped)
-        if self._ignores_tombstones:
-            count_tombstones(flow, self._source.sides)
-        rows = RowExpressions(
-            plan.text, plan.rows, flow.schema, self._parameters, self._source.sides[0].key_forms
-        )
-        of = flow.of
-        where = None if query.where is None else rows.of(query.where)
+            flow = self._source.flow(app, self._names, keeps=False)
+        rows, of = self._filtered(flow)
         has_changes = isinstance(of, StreamsTable)
         """If false, the rows form a stream in which None is a tombstone."""
-        if where is not None and (has_changes or not self.is_table or plan.is_grouped):
-            of = of.filter(is_true(where))
-        elif where is not None:
-            of = of.map(_or_none(where), value=flow.schema.type)
-        if plan.is_grouped:
-            self.groups = groups = GroupBy(plan, rows, target, is_by_key, self.rules != KSQLDB)
-            results = groups.changes(of)
-            if not self._source.is_table and limits_count(query.having):
-                results.node.asks |= {EACH}
-            write_results(results, target, has_final_keys=False, sets_time=True)
-            return app
         stream = of.to_stream() if isinstance(of, StreamsTable) else of
         if encodes_keys:
             stream = stream.rekey(encoded_key(rows, keys, target, self._parameters))
@@ -389,6 +377,44 @@ class SimpleQuery:
         # The retention of an existing target would count from an old event time.
         write_results(stream, target, encodes_keys, sets_time=not inserts)
         return app
+
+    def _filtered(self, flow: RowFlow) -> tuple[RowExpressions, StreamOrTable]:
+        """Apply WHERE to the input. Also return the compiler of expressions over its rows."""
+        plan, sides, of = self.plan, self._source.sides, flow.of
+        if self._ignores_tombstones:
+            count_tombstones(flow, sides)
+        rows = RowExpressions(plan.text, plan.rows, flow.schema, self._parameters, sides[0].key_forms)
+        if self.query.where is None:
+            return rows, of
+        where = rows.of(self.query.where)
+        if isinstance(of, StreamsTable) or not self.is_table or plan.is_grouped:
+            return rows, of.filter(is_true(where))
+        return rows, of.map(_or_none(where), value=flow.schema.type)
+
+    def _add_groups(self, app: Streams, target: Declaration) -> None:
+        """Add all steps of a query with GROUP BY.
+
+        Grouping by the record key needs no repartitioning, except for the records without a key, which can be in any
+        partition. Their group therefore has steps and a store of its own.
+        """
+        plan, source, is_standard = self.plan, self._source, self.rules != KSQLDB
+
+        def add(flow: RowFlow, store: str, is_by_key: bool) -> GroupBy:
+            rows, of = self._filtered(flow)
+            groups = GroupBy(plan, rows, target, store, is_by_key, is_standard)
+            results = groups.changes(of)
+            if not source.is_table and limits_count(self.query.having):
+                results.node.asks |= {EACH}
+            write_results(results, target, has_final_keys=False, sets_time=True)
+            return groups
+
+        is_by_key = self._is_by_key(app.program.cluster)
+        names = plan.rows.used([part for part in plan.inputs if not (is_by_key and part is plan.groups[0])])
+        if is_by_key and is_standard and isinstance(source, SingleSource) and not target.drops_null_keys:
+            self.groups = add(source.flow_of_keys(app, names, has_key=True), STORE, True)
+            add(source.flow_of_keys(app, self._names, has_key=False), NULL_STORE, False)
+        else:
+            self.groups = add(source.flow(app, names, keeps=True), STORE, is_by_key)
 
     def _typed_values(self, target: Declaration, inserts: bool) -> list[syntax.Expression]:
         """Return the expression of each value column, converted to the type that the target has for it."""
