@@ -259,7 +259,7 @@ class Streams(SuggestsNames):
 
     @overload
     def table(
-        self, topic: Handle[K, V | None], *, store: str | None = None, versioned: bool = False
+        self, topic: Handle[K, V | None], *, store: str | None = None, versioned: bool | None = None
     ) -> Table[K, V]: ...
     @overload
     def table(
@@ -269,7 +269,7 @@ class Streams(SuggestsNames):
         value: type[V],
         key: object = None,
         store: str | None = None,
-        versioned: bool = False,
+        versioned: bool | None = None,
     ) -> Table[Any, V]: ...
     @overload
     def table(
@@ -279,7 +279,7 @@ class Streams(SuggestsNames):
         value: Serde[V],
         key: object = None,
         store: str | None = None,
-        versioned: bool = False,
+        versioned: bool | None = None,
     ) -> Table[Any, V]: ...
     @overload
     def table(
@@ -289,7 +289,7 @@ class Streams(SuggestsNames):
         value: Literal["str"],
         key: object = None,
         store: str | None = None,
-        versioned: bool = False,
+        versioned: bool | None = None,
     ) -> Table[Any, str]: ...
     @overload
     def table(
@@ -299,7 +299,7 @@ class Streams(SuggestsNames):
         value: object = None,
         key: object = None,
         store: str | None = None,
-        versioned: bool = False,
+        versioned: bool | None = None,
     ) -> Table[Any, Any]: ...
     def table(
         self,
@@ -308,7 +308,7 @@ class Streams(SuggestsNames):
         key: object = None,
         value: object = None,
         store: str | None = None,
-        versioned: bool = False,
+        versioned: bool | None = None,
         **others: NoReturn,
     ) -> Table[Any, Any]:
         """Read a topic as a table that holds the latest value of each key.
@@ -320,8 +320,9 @@ class Streams(SuggestsNames):
             key: The format of the keys, as for `stream`.
             value: The format of the values, as for `stream`.
             store: The name of the table's store. Defaults to the name of the topic.
-            versioned: Whether a stream's late record is joined with the row of its time instead of a newer one.
-                The topic's `min_compaction_lag_ms` must keep that version.
+            versioned: By default, a stream's record is joined with the row of its time. With False, a late record
+                gets the latest row. With True, a row that the table gets out of time order is always found, and
+                a record with an earlier timestamp than its key's first row has no match.
 
         Returns:
             The table.
@@ -334,7 +335,7 @@ class Streams(SuggestsNames):
         if others:
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
-        if versioned not in (True, False):
+        if versioned not in (None, True, False):
             allowed = "True or False; the topic's min_compaction_lag_ms sets how long versions are kept"
             raise invalid_argument("versioned", versioned, allowed)
         program = self.program
@@ -343,8 +344,8 @@ class Streams(SuggestsNames):
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, key_format, None))
         node = program.add(kept(read, spec, "table"))
-        if versioned:
-            program.versioned_tables.add(node)
+        if versioned is not None:
+            program.versioned_tables[node] = versioned
         return program.table(node, key_format, format)
 
     def global_table(

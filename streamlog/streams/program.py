@@ -101,8 +101,8 @@ class Program:
         """For each output, what each of its sinks writes."""
         self.table_topics: set[str] = set()
         """The inputs that SQL has declared as tables."""
-        self.versioned_tables: set[Node] = set()
-        """The steps of `app.table(..., versioned=True)`."""
+        self.versioned_tables: dict[Node, bool] = {}
+        """The `versioned` argument of each `app.table` that has one."""
         self.table_inputs: set[str] = set()
         self.table_stores: dict[str, str] = {}
         self.id_headers: dict[str, set[str]] = {}

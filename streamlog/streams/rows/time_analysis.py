@@ -168,14 +168,6 @@ class Timing:
                     "joins and merges can miss records"
                 )
                 yield "several-event-times", topic, message
-        for topic in sorted(self.ordered - self.awaited):
-            nodes = self.readers[topic].nodes
-            if any(node.meets and node.is_by_row and topic in self.lineages[node].topics for node in nodes):
-                message = (
-                    "a table is joined after the topic has returned records to the task that read them, so "
-                    "they can see later versions of its rows"
-                )
-                yield "join-sees-later-rows", topic, message
 
     def _trace(self, nodes: Sequence[Node]) -> None:
         topics = {node: topic for plan in self.plans for topic, some in plan.sources.items() for node in some}

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
+from streamlog.client.services.derived_topics import DerivedTopics
+from streamlog.errors import InvalidPartitionsError
 from streamlog.streams.rows.topology import Node, Subtopology
-from streamlog.streams.running.topics import all_partitions
+from streamlog.streams.running.topics import WINDOWED_CHANGELOG, all_partitions, input_topics
 from streamlog.streams.steps.joins.lookup_context import LookupContext
 from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.steps.joins.rereading import Rereader
@@ -20,22 +23,40 @@ if TYPE_CHECKING:
     from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.resent_records import ResentRecords
 
+REPLACED_ROWS: Final = {**WINDOWED_CHANGELOG, "min.compaction.lag.ms": str(2**62)}
+"""Only a vacuum compacts the topic; see `tasks/replaced_rows.py`."""
+
 
 def lookup_contexts(
     program: RunnableProgram, cluster: Cluster, timing: Timing, reader: InputReader, resent: ResentRecords
 ) -> dict[Node, LookupContext]:
-    """Create the context of each stream-table join."""
+    """Create the context of each stream-table join, and the topics for replaced rows."""
 
     def new_task(faults: Faults) -> Task:
         plan = Subtopology(0, 1, [], {}, {})
         return Task(plan, 0, faults, None, None, timing, lambda task, node, operate: operate, resent, {})
 
     rereader = Rereader(cluster, new_task, reader.prepared, reader.consumer.note_alive)
-    return {
-        node: LookupContext(node, rereader, timing, lambda: reader.first_written_ms)
-        for node in program.topology.nodes
-        if isinstance(node, LookupNode)
-    }
+
+    def is_buffered(topics: set[str]) -> bool:
+        return any(len(buffer) for tp, buffer in reader.buffers.items() if tp.topic in topics)
+
+    contexts: dict[Node, LookupContext] = {}
+    for plan in timing.plans:
+        for join in (node for node in plan.nodes if isinstance(node, LookupNode)):
+            context = contexts[join] = LookupContext(join, rereader, timing, is_buffered)
+            is_on_cycle = not timing.lineages[join].topics.isdisjoint(timing.ordered - timing.awaited)
+            join.is_reordered = is_on_cycle or context.has_written_times
+            if (spec := join.replaced_rows) is not None:
+                _ensure_log(program, cluster, program.log_topic(spec), plan.partitions)
+    return contexts
+
+
+def _ensure_log(program: RunnableProgram, cluster: Cluster, topic: str, partitions: int) -> None:
+    DerivedTopics(cluster, input_topics(program)).ensure(topic, partitions, REPLACED_ROWS)
+    if len(cluster.topic(topic)) < partitions:
+        with suppress(InvalidPartitionsError):  # another process has just added them
+            cluster.topic(topic).add_partitions(partitions)
 
 
 def assign_lookups(

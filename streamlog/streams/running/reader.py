@@ -48,7 +48,6 @@ class InputReader:
 
     Attributes:
         buffers: The buffer of each assigned partition.
-        first_written_ms: The lowest timestamp among the first records of the inputs that have an event time.
         generation: A number that changes whenever the assignment does. It is 0 before the first and after `close`.
     """
 
@@ -90,7 +89,6 @@ class InputReader:
         self._clock = runtime_of(cluster).clock
         self._expiring = ExpiringTables(program, cluster)
         self._checks = InputChecks(program)
-        self.first_written_ms: int | None = None
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp", "headers")
@@ -313,10 +311,6 @@ class InputReader:
         rule = self._timing.rules.get(tp.topic)
         if not buffer.has_records and columns.timestamps:
             self._expiring.check(tp.topic)
-            if rule is not None and (
-                self.first_written_ms is None or columns.timestamps[0] < self.first_written_ms
-            ):
-                self.first_written_ms = columns.timestamps[0]
         self._checks.check(columns)
         self._program.hooks.on_read(columns)
         self._on_read(columns)

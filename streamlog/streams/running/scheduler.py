@@ -8,19 +8,20 @@ applications write.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog.client.services.internals import runtime_of
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.reference_tables import reference_time
 from streamlog.streams.rows.topology import reached
+from streamlog.streams.running.row_order import RowOrder
 from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
-from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
+from streamlog.streams.tasks.intake import Frontier, TakenRecords, take_all, take_in_order
 from streamlog.streams.tasks.progress import Route, SavedTime, TimeProgress, highest_times
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
@@ -59,6 +60,7 @@ class Scheduler:
         self._batch_records = program.options.commit_records
         self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
         self._delay_ms = program.options.input_delay_ms
+        self._rows = RowOrder(timing, runtime_of(cluster).clock.wall_ms())
         self._tracked: set[TopicPartition] = set()
         self._generation = -1
         """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""
@@ -292,12 +294,14 @@ class Scheduler:
             for tp, buffer in self._reader.buffers.items()
             if tp.topic in plan.sources and tp.partition not in paused
         }
-        if (loading := self._take_reference_rows(buffers, unread, bounds, limit, wall_ms)) is not None:
-            return loading
         times = {tp: buffer.times(limit) for tp, buffer in buffers.items()}
         frontiers: list[Frontier] = [(table_ms, -1)] if table_ms < UNLIMITED else []
+        complete_ms = {tp: table_ms for tp in buffers if tp.topic in self._timing.links.tables}
         for tp, buffer in buffers.items():
+            if len(times[tp]) < buffer.available or (tp in unread and buffer.available == len(buffer)):
+                complete_ms[tp] = times[tp][-1] if times[tp] else buffer.time_ms
             if tp in bounds:
+                complete_ms[tp] = min(bounds[tp], complete_ms.get(tp, UNLIMITED))
                 frontiers.append((bounds[tp], ranks[tp.topic]))
             elif tp in unread or buffer.available < len(buffer):
                 frontiers.append((times[tp][-1] if times[tp] else buffer.time_ms, ranks[tp.topic]))
@@ -308,51 +312,16 @@ class Scheduler:
                 if count < len(times[tp]):
                     frontiers.append((times[tp][count], ranks[tp.topic]))
                     del times[tp][count:]
+        # A busy table always has rows that `input_delay` holds back, so records do not wait for those.
+        frontiers += self._rows.apply(buffers, times, complete_ms, wall_ms - self._delay_ms)
         return take_in_order(buffers, times, min(frontiers, default=None), ranks, limit)
 
-    def _take_reference_rows(
-        self,
-        buffers: Mapping[TopicPartition, PartitionBuffer],
-        unread: set[TopicPartition],
-        bounds: Mapping[TopicPartition, int],
-        limit: int,
-        wall_ms: int,
-    ) -> dict[TopicPartition, TakenRecords] | None:
-        """Take the rows of tables that were loaded for a replay of old events, or return None if there are none.
-
-        By event time, such rows would follow all events and match none. They are ordered by the time at which
-        the events were written instead. The result is empty while such rows have yet to be read or repartitioned.
-        """
-        is_waiting = False
-        for tp, table in buffers.items():
-            stream = buffers.get(TopicPartition(self._timing.replayed.get(tp.topic, ""), tp.partition))
-            if stream is None or stream.columns is None or not stream.columns.timestamps:
-                continue
-            event_ms = stream.bound_ms
-            written_ms = stream.columns.timestamps[0]
-            imported_ms: int | None = written_ms
-            if stream.columns.topic in self._timing.moves:  # its timestamps have been replaced
-                written_ms = wall_ms
-                imported_ms = self._reader.first_written_ms
-            table_ms = table.bound_ms if table.time_ms < 0 else table.time_ms
-            reference_ms = reference_time(event_ms, table_ms, written_ms, imported_ms)
-            if reference_ms is None:
-                continue
-            complete_ms = bounds.get(tp, UNLIMITED)
-            if count := bisect_right(table.times(limit), min(reference_ms, complete_ms)):
-                return {tp: table.take(range(count))}
-            if not len(table) and tp in unread:
-                return {}
-            # A busy table always has rows that `input_delay` holds back, so the events do not wait for those.
-            is_waiting |= complete_ms <= min(reference_ms, wall_ms - self._delay_ms)
-        return {} if is_waiting else None
-
     def _is_loading_table(self, plan: Subtopology) -> bool:
-        """Return whether a task of any process may be waiting for reference rows that come from a plan."""
+        """Return whether a task of any process may be waiting for rows that come from a plan."""
         timing = self._timing
         states = self._states
         written = reached(plan.sends.values(), lambda topic: timing.readers[topic].sends.values())
-        return any(
+        return not self._rows.awaited.isdisjoint(written) or any(
             not 0 <= rows.progress.time_ms <= events.progress.bound_ms
             for tp, rows in states.items()
             if tp.topic in written
@@ -363,8 +332,8 @@ class Scheduler:
     def _paused_tasks(self, plan: Subtopology) -> set[int]:
         """Return the tasks that must wait, because readers hold their records in memory until others catch up.
 
-        A task that a reader is waiting for is never paused, because it is not ahead of that reader. Reference rows
-        are ahead of the events that wait for them, so they are exempt.
+        A task that a reader is waiting for is never paused, because it is not ahead of that reader. Rows that
+        events wait for can be ahead of those, so they are exempt.
         """
         slowest_ms = UNLIMITED
         # Each process may be one batch ahead, so that they can work in parallel.

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 STALL_MS: Final = 60_000
 """A writer that holds a watermark back for this long without advancing is logged."""
-TABLE_WAIT_MS: Final = 15_000
-"""How long lookups wait for a writer that does not advance. A killed process is replaced sooner."""
+TABLE_STALL_MS: Final = 15_000
+"""A writer that lookups wait for is logged after this long without advancing. A killed process is replaced sooner."""
 Committed = Mapping[TopicPartition, tuple[int, TimeProgress]]
 
 
@@ -90,11 +90,13 @@ class Writers:
                 bounds[writer] = known if known is not None and known[0] == bound_ms else (bound_ms, wall_ms)
         self._table_bounds, lowest_ms = bounds, UNLIMITED
         for writer, (bound_ms, since_ms) in bounds.items():
-            if wall_ms - since_ms < TABLE_WAIT_MS:
-                lowest_ms = min(lowest_ms, bound_ms)
-            elif bound_ms < UNLIMITED:
-                message = f"query {writer} has a backlog and has not advanced for {TABLE_WAIT_MS // 1000} s"
-                self._warn("table-query-stalled", writer, message + ", so its table is joined as it is")
+            lowest_ms = min(lowest_ms, bound_ms)
+            if bound_ms < UNLIMITED and wall_ms - since_ms >= TABLE_STALL_MS:
+                message = (
+                    f"its lookups wait for query {writer}, which has a backlog and has not advanced for "
+                    f"{TABLE_STALL_MS // 1000} s"
+                )
+                self._warn("upstream-query-stalled", writer, message)
         return lowest_ms
 
     def holding_back(self) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -11,8 +11,12 @@ from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import THEN, VALUES, Node, Operate, RepartitionNode
 from streamlog.streams.steps.source import decoded, format_for
 from streamlog.streams.steps.typedefs import AnyStream
+from streamlog.streams.tasks.written_times import with_written_times, without_written_times
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streamlog.streams.steps.joins.lookup_context import LookupContext
     from streamlog.streams.tasks.task import Task
 
 
@@ -35,10 +39,13 @@ def repartition_node(stream: AnyStream, partitions: int | None, name: str | None
     def send(task: Task, topic: str) -> Operate:
         keeps_types = not is_named and format_for(format, node.wanted) is not None
         encode = (format if keeps_types else own or written_format()).encode
+        contexts = cast("Iterable[LookupContext]", task.contexts.values())
+        is_dated = any(node in context.dated_moves for context in contexts)
 
         def write(rows: RowBatch) -> None:
             values = encode(rows.shown) if keeps_types or rows.encoded is None else rows.encoded
-            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
+            headers = with_written_times(task, rows) if is_dated else rows.headers
+            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=headers))
 
         return write
 
@@ -46,6 +53,9 @@ def repartition_node(stream: AnyStream, partitions: int | None, name: str | None
         seen = format_for(format, node.wanted)
 
         def read(rows: RowBatch) -> RowBatch:
+            if rows.headers:
+                headers = without_written_times(rows.headers)
+                rows = RowBatch(rows.keys, None, rows.encoded, rows.timestamps, rows.order, headers=headers)
             if seen is None:
                 return rows
             rows = decoded(task, seen, rows, node)

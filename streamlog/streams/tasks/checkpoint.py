@@ -211,6 +211,12 @@ class Checkpoints:
             if start_ms is not None:
                 fold.store.archive_before(head.now_ms)
                 fold.store.restore_window(start_ms, keys, values, timestamps)
+            elif (
+                isinstance(timestamps, int)
+                and getattr(fold.store, "has_timestamps", False)
+                and not fold.store
+            ):
+                return first_offset  # it was made before a join needed the time of each row
             else:
                 times = [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps
                 fold.store.restore(keys, values, times)

@@ -164,7 +164,7 @@ class PartitionBuffer:
     @property
     def bound_ms(self) -> int:
         """A time before which no record that has not been taken is ordered."""
-        return max(self.time_ms, self._timestamps[0]) if self.columns is not None else self.time_ms
+        return max(self.time_ms, self.timestamps[0]) if self.columns is not None else self.time_ms
 
     @property
     def done(self) -> tuple[tuple[int, int, int], ...]:
@@ -172,7 +172,7 @@ class PartitionBuffer:
         return ()
 
     @property
-    def _timestamps(self) -> list[int]:
+    def timestamps(self) -> list[int]:
         if self._event_times is not None:
             return self._event_times.times
         return [] if self.columns is None else self.columns.timestamps or []
@@ -189,7 +189,7 @@ class PartitionBuffer:
 
     def times(self, count: int) -> list[int]:
         """Return the partition's time at each of the next `count` records."""
-        return running_max(self._timestamps[: min(count, self.available)], self.time_ms)
+        return running_max(self.timestamps[: min(count, self.available)], self.time_ms)
 
     def take(self, order: Sequence[int]) -> TakenRecords:
         """Remove and return the first records, one for each position in `order`."""

@@ -16,7 +16,9 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.formats import Format
+from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
+from streamlog.streams.tasks.replaced_rows import ReplacedRows
 
 LOOK_MS: Final = 10
 
@@ -49,6 +51,11 @@ def restore(
 
     folds = task.folds
     for node in task.plan.nodes:
+        if isinstance(node, LookupNode) and (spec := node.replaced_rows) is not None:
+            place = TopicPartition(program.log_topic(spec), task.partition)
+            fold = folds.setdefault(spec.name, LoggedStore(spec, ReplacedRows(), place))
+            await_end(cluster, place)
+            _read_log(program, cluster, fold, consumer, None, None)
         if node.store is None:
             continue
         topic = node.store.source_topic

@@ -272,6 +272,11 @@ class Store(StreamTime):
             file = DiskFile(self._file.disk, Format("int64", INT64))
             self._timestamps = _EntriesOnDisk(DiskEntries(file), file.format)
 
+    @property
+    def has_timestamps(self) -> bool:
+        """Whether `keep_timestamps` has been called."""
+        return self._timestamps is not None
+
     def timestamp_of(self, key: bytes) -> int:
         """Return the timestamp of a key's committed value, or -1 if it has none."""
         assert self._timestamps is not None

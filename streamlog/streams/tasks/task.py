@@ -112,7 +112,6 @@ class Task:
         committed_ms: The same before the current batch.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
         contexts: The state that a step shares with the other tasks of the process. The step chooses its type.
-        samples: The observations that a step keeps for the report at the end of the input, in a type of its own.
         next_results: For each step that holds results back, a function that returns when the next one is due.
         last_order: The position of the current batch's last record.
     """
@@ -150,7 +149,6 @@ class Task:
         self.stream_ms = self.committed_ms = -1
         self.first_ms: int | None = None
         self.last_order = 0
-        self.samples: dict[Node, object] = {}
         self.next_results: dict[Node, Callable[[], int | None]] = {}
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers

@@ -75,7 +75,7 @@ def joined(
         new_search=None if table is not None else range_search(step, (left, right), rest),
         columns=[name for name in relation.columns if name in names],
         is_lookup=table is not None,
-        lookup_rule=_lookup_rule(step, relation, left),
+        lookup_rule=_lookup_rule(step, relation, left, table),
         span_ms=times.span_ms,
         grace_ms=grace_ms,
         left_until=times.until(0, grace_ms),
@@ -86,9 +86,9 @@ def joined(
     return _with_times(join(step, left, right, spec), left, right, spec), is_unbounded
 
 
-def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow) -> LookupRule:
+def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow, table: Scan | None) -> LookupRule:
     if relation.clause.source.as_of is None:
-        return LookupRule()
+        return LookupRule(wants_latest=table is not None and table.side.source.is_ksqldb)
     times = (
         None if relation.time is None else lifetime_of(step, stream, ExpiryTime(relation.time, 0, 0)).until
     )

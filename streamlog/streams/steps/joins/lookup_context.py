@@ -2,80 +2,71 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING
 
+from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.reading.compacted_offsets import GapFinder
-from streamlog.client.services.derived_topics import readable_config
-from streamlog.client.services.internals import is_remote, runtime_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.reference_tables import reference_time
-from streamlog.streams.steps.joins.missing_versions import TableGap, warn_of_missing_version
-from streamlog.streams.steps.joins.rereading import RepeatedSteps, Rereader
-from streamlog.streams.steps.joins.stale_lookups import EarlierLookups, earlier_lookups
+from streamlog.streams.rows.topology import RepartitionNode, reached
 from streamlog.streams.steps.joins.table_history import TableHistory
+from streamlog.streams.steps.joins.timed_lookups import GONE, NO_ROW
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
-    from streamlog.streams.rows.batch import RowBatch
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.rows.typedefs import Value
-    from streamlog.streams.steps.joins.as_of import AsOf
     from streamlog.streams.steps.joins.lookup_node import LookupNode
+    from streamlog.streams.steps.joins.rereading import Rereader
     from streamlog.streams.tasks.task import Task
-
-REMOTE_CONFIG_MS: Final = 10_000
-"""The interval at which a query asks Kafka whether a table has got a minimum compaction lag."""
-GAPS_MAX: Final = 2
-"""The gaps to remember for each partition. The records of one can still be waiting when the next is read."""
 
 
 class LookupContext:
-    """The earlier versions of one join's table, the gaps in them, and the lookups of earlier runs.
+    """The gaps and the earlier versions in the topics of one join's table.
 
     Attributes:
-        history: The versions, if the join uses them.
-        lacks_versions: Whether a missing version has been reported.
-        has_early_lookups: Whether lookups that precede their rows have been reported.
+        batches: The number of the current batch.
+        gap_read_ms: When records were last found to have been compacted before they were read, or -1.
+        has_written_times: Whether the records have an event time, and the rows have the time of their writing.
+        dated_moves: The repartition steps that must therefore pass on when each record was written.
+        has_waiting_records: Whether records of the stream remain after the current batch.
     """
 
     def __init__(
-        self, join: LookupNode, rereader: Rereader, timing: Timing, imported_ms: Callable[[], int | None]
+        self, join: LookupNode, rereader: Rereader, timing: Timing, is_buffered: Callable[[set[str]], bool]
     ) -> None:
-        """Prepare without reading. `imported_ms` returns when the first records with an event time were written."""
-        self._join = join
+        """Prepare without reading. `is_buffered` returns whether records of some topics have yet to be taken."""
+        self.join = join
         self._rereader = rereader
         self._cluster = rereader.cluster
-        self._clock = runtime_of(rereader.cluster).clock
-        self._timing = timing
-        self._imported_ms = imported_ms
-        self._sources = {} if join.rule.wants_latest else {node.topic: node for node in join.table_sources}
-        self._is_versioned = join.is_versioned
+        self._is_buffered = is_buffered
+        self._sources = set() if join.wants_latest else {node.topic for node in join.table_sources}
         self._is_moved = join.is_table_moved
-        self._may_replay = not timing.lineages[join.parents[1]].topics.isdisjoint(timing.replayed)
-        self._committed: Mapping[TopicPartition, int] = {}
         self._partitions: list[TopicPartition] = []
         self._finders: dict[TopicPartition, GapFinder] = {}
-        self._gaps: dict[TopicPartition, list[TableGap]] = {}
-        self._earlier: EarlierLookups = None
-        self._config_due_ms = 0
-        self.history: TableHistory | None = None
-        self.lacks_versions = False
-        self.has_early_lookups = False
+        self._history: TableHistory | None = None
+        self._history_batches = self.batches = 0
+        self.gap_read_ms = -1
+        self.has_waiting_records = False
+        self.has_written_times = not timing.lineages[join.parents[1]].topics.isdisjoint(timing.replayed)
+        steps = reached(join.parents[:1], lambda step: step.time_parents)
+        self._stream_topics = {topic for step in steps for topic in timing.lineages[step].topics}
+        self.dated_moves = {
+            step for step in steps if isinstance(step, RepartitionNode) and self.has_written_times
+        }
 
     # -- for the engine ------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        if self.history is not None:
-            self.history.close()
-            self.history = None
+        if self._history is not None:
+            self._history.close()
+            self._history = None
 
     def assign(self, assigned: Collection[TopicPartition], committed: Mapping[TopicPartition, int]) -> None:
         """Handle a rebalance, given the committed offset of every input partition."""
         self.close()
-        self._committed = committed
-        self._earlier = None
-        self._config_due_ms = 0
         self._partitions = [
             tp for tp in committed if tp.topic in self._sources and (self._is_moved or tp in assigned)
         ]
@@ -87,144 +78,53 @@ class LookupContext:
 
     def on_read(self, columns: Columns) -> None:
         """Check the records that the application has read from one partition for a gap."""
-        tp = TopicPartition(columns.topic, columns.partition)
-        if tp in self._finders and not self.lacks_versions:
-            offset = self._finders[tp].advance(columns.offsets)
-            if offset is not None:
-                self._index_gap(tp, offset)
+        finder = self._finders.get(TopicPartition(columns.topic, columns.partition))
+        if finder is not None and finder.advance(columns.offsets) is not None:
+            now_ms = runtime_of(self._cluster).clock.wall_ms()
+            self.gap_read_ms = max(self.gap_read_ms, now_ms, *(columns.timestamps or ()))
 
     def on_commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Note that compaction may now remove the markers and aborted records after the last record read."""
         for tp in self._finders.keys() & offsets.keys():
             self._finders[tp].skip_to(offsets[tp])
 
-    def _index_gap(self, tp: TopicPartition, offset: int) -> None:
-        """Find the oldest version of each key now, because compaction may remove more once they have been read."""
-        join = self._join
-        converts_keys = join.is_table_repeatable and not join.has_stored_keys
-        steps = RepeatedSteps(self._rereader, join, join.parents[1] if converts_keys else None)
-        retention_ms = int(readable_config(self._cluster, tp.topic).get("delete.retention.ms", 0))
-        gap = TableGap(offset, self._clock.wall_ms() - retention_ms, converts_keys or join.has_stored_keys)
-        for columns in self._rereader.read(tp):
-            self._finders[tp].skip_to(columns.offsets[-1] + 1)
-            for rows in steps.rows(self._sources[tp.topic], columns):
-                gap.add(rows)
-        self._gaps[tp] = [*self._gaps.get(tp, ()), gap][-GAPS_MAX:]
-
-    def first_deletions(self, keys: Collection[bytes]) -> dict[bytes | None, int]:
-        """Return the time at which the rows of some keys were first deleted, as far as the table's topic shows."""
-        join = self._join
-        deleted_ms: dict[bytes | None, int] = {}
-        if not (join.is_table_repeatable or join.has_stored_keys):
-            return deleted_ms
-        steps = RepeatedSteps(self._rereader, join, join.parents[1] if join.is_table_repeatable else None)
-        sources = {node.topic: node for node in join.table_sources}
-        for tp in (tp for tp in self._committed if tp.topic in sources):
-            for columns in self._rereader.read(tp):
-                for rows in steps.rows(sources[tp.topic], columns):
-                    values = rows.shown if join.is_table_repeatable else rows.encoded or []
-                    for key, value, timestamp in zip(rows.keys, values, rows.timestamps, strict=True):
-                        if value is None and key in keys:
-                            deleted_ms[key] = min(timestamp, deleted_ms.get(key, timestamp))
-        return deleted_ms
-
     def before_batch(self) -> None:
-        """Read the versions that were written before the records of the next batch."""
-        if self.history is None and self._is_versioned and self._partitions and self._keeps_versions():
-            self.history = TableHistory(self._rereader, self._join, self._partitions)
-        if self.history is not None:
-            self.history.catch_up()
-
-    def _keeps_versions(self) -> bool:
-        """Return whether to use the versions. Without a lag, a query would be right only until the next compaction."""
-        if not self._join.rule.is_versioned:
-            return True
-        now_ms = self._clock.monotonic_ms()
-        if is_remote(self._cluster) and now_ms < self._config_due_ms:
-            return False
-        self._config_due_ms = now_ms + REMOTE_CONFIG_MS
-        return readable_config(self._cluster, self._partitions[0].topic).get("min.compaction.lag.ms") != "0"
+        self.batches += 1
+        self.has_waiting_records = self._is_buffered(self._stream_topics)
 
     # -- for the tasks -------------------------------------------------------------------------------------------
 
-    def earlier_lookups(self) -> EarlierLookups:
-        """Return the lookups before the last rebalance."""
-        if self._earlier is None:
-            self._earlier = earlier_lookups(self._rereader, self._join, self._committed)
-        return self._earlier
+    @cached_property
+    def orders_by_time(self) -> bool:
+        """Whether a backdated row is an earlier version. In a computed table, it corrects the latest one."""
+        return self.join.is_table_repeatable and not any(
+            description.source
+            for node in self.join.table_sources
+            for description in descriptions_of(self._cluster, str(node.topic), warns=False)
+        )
 
-    def values(self, task: Task, table: AsOf, rows: RowBatch, changes: RowBatch | None) -> list[Value]:
-        """Return the table's row for each record, or None. Warn if the right one may be gone."""
-        found = table.values(rows.keys, rows.order, changes)
-        if self._gaps and rows:
-            self._check_gaps(task, rows, found)
-        if self.history is None:
-            return found
-        versions = self.history.versions
-        for index, (key, time_ms) in enumerate(zip(rows.keys, self._times(rows), strict=True)):
-            version = None if time_ms is None else versions.nearest(key, time_ms)
-            if time_ms is None:
-                found[index] = None
-            elif version is not None and version.timestamp <= time_ms:
-                found[index] = version.value
-            elif version is not None or found[index] is not None:
-                # The topic has no version that is old enough, but the store may still have one.
-                position = rows.order[index]
-                (stored_ms,) = table.timestamps([key], [position], changes)
-                if 0 <= stored_ms <= time_ms:
-                    continue
-                oldest_ms = stored_ms if version is None else version.timestamp
-                is_late = stored_ms > time_ms or oldest_ms <= table.store.now_ms
-                first_ms = stored_ms if version is None else versions.first_ms[version.partition]
-                if self._replay_time(task, position, time_ms, first_ms) is None:
-                    found[index] = None
-                if is_late and (version is None or versions.follows_gap(version)):
-                    self._report(time_ms)
-        return found
+    def table_id(self, task: Task) -> str:
+        """Return a string that changes when the table is rebuilt, or is stored in another way."""
+        spec = self.join.parents[1].store
+        assert spec is not None
+        topic_id = self._cluster.topic(task.folds[spec.name].place.topic).topic_id
+        return f"{topic_id} {task.plan.partitions} {self.join.row_format.name}"
 
-    def _times(self, rows: RowBatch) -> Sequence[int | None]:
-        compute = self._join.rule.times
-        return rows.timestamps if compute is None or self.history is None else compute(rows.keys, rows.shown)
-
-    def _check_gaps(self, task: Task, rows: RowBatch, values: list[Value]) -> None:
+    def row_in_topic(self, task: Task, key: bytes | None, time_ms: int, has_expired: bool) -> Value:
+        """Return a key's row at a time, `NO_ROW` or `GONE`. `has_expired` tells if the task once had its versions."""
+        if has_expired and not self.join.is_table_repeatable:
+            return GONE
+        if self._history is None:
+            self._history = TableHistory(self._rereader, self.join, self._partitions, self.orders_by_time)
+            self._history_batches = -1
+        if self._history_batches != self.batches:
+            self._history.catch_up()
+            self._history_batches = self.batches
+        if (version := self._history.version(key, time_ms)) is not None:
+            return version.value
         gaps = [
-            gap
-            for tp, found in self._gaps.items()
-            if self._is_moved or tp.partition == task.partition
-            for gap in found
+            gap for tp, gap in self._history.gaps.items() if self._is_moved or tp.partition == task.partition
         ]
-        until_ms = max((gap.until_ms for gap in gaps), default=-1)
-        if self._join.rule.times is None and min(rows.timestamps) >= until_ms:
-            return
-        for key, time_ms, position, value in zip(
-            rows.keys, self._times(rows), rows.order, values, strict=True
-        ):
-            if key is None or time_ms is None or time_ms >= until_ms:
-                continue
-            suspects = [gap for gap in gaps if gap.may_have_key(key)]
-            if not suspects and value is None:  # its tombstone may have expired in any partition
-                suspects = gaps
-            for gap in suspects:
-                if gap.may_lack(key, self._replay_time(task, position, time_ms, gap.first_ms) or time_ms):
-                    self._report(time_ms)
-                    return
-
-    def _replay_time(self, task: Task, position: int, time_ms: int, table_ms: int) -> int | None:
-        """Return when a record was written, if it is an old event that sees the table as of then."""
-        if not (self._may_replay and task.origin.has_records):
-            return None
-        columns, index = task.origin.records([position])[0]
-        if columns.topic in self._timing.moves or columns.timestamps is None:
-            written_ms = task.wall_ms
-            imported_ms = self._imported_ms()
-        else:
-            written_ms = imported_ms = columns.timestamps[index]
-        if reference_time(time_ms, table_ms, written_ms, imported_ms) is None:
-            return None
-        return imported_ms or written_ms
-
-    def _report(self, time_ms: int) -> None:
-        if not self.lacks_versions:
-            self.lacks_versions = True
-            self._gaps = {}
-            warn_of_missing_version(self._join, time_ms)
+        # The tombstone of a key that no partition has may have expired in any of them.
+        suspects = [gap for gap in gaps if gap.may_have_key(key)] or gaps
+        return GONE if any(gap.may_lack(key, time_ms) for gap in suspects) else NO_ROW

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from streamlog.streams.rows.topology import Node, RepartitionNode, SourceNode, topics_of, upstream_of
+from streamlog.streams.rows.topology import (
+    Node,
+    RepartitionNode,
+    SourceNode,
+    StoreSpec,
+    topics_of,
+    upstream_of,
+)
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.tasks.replaced_rows import KEEP_MS, STORE_PREFIX, ReplacedRows
 
 if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
+    from streamlog.streams.rows.formats import Format
 
 STORING: Final = ("table", "to_table", "kept")
 """The kinds of steps that store the latest value of each key, and pass their rows on."""
@@ -20,16 +30,14 @@ class LookupRule(NamedTuple):
     """The version of a row that a query asks for.
 
     Attributes:
-        wants_latest: Whether a late record may find a newer row without a warning.
-        is_versioned: Whether it gets the row of its time instead, if the table has a minimum compaction lag.
+        wants_latest: Whether a late record finds the latest row instead of the row of its time.
+        is_explicit: Whether the query names the time, so that no row applies before its own.
         times: Computes that time from keys and values, if it is not the record's timestamp.
-        view: The name of the table, if a change after a lookup needs a warning.
     """
 
     wants_latest: bool = False
-    is_versioned: bool = False
+    is_explicit: bool = False
     times: Callable[[list[bytes | None], list[Value]], list[int | None]] | None = None
-    view: str | None = None
 
 
 DEFAULT_RULE: Final = LookupRule()
@@ -40,6 +48,10 @@ class LookupNode(Node):
 
     rule: LookupRule
     program: ProgramBuilder
+    row_format: Format
+    """The format in which replaced rows are kept."""
+    is_reordered = False
+    """Whether the plan can apply a change of the table before an earlier record. This is set for each plan."""
 
     @property
     def table_steps(self) -> set[Node]:
@@ -47,10 +59,9 @@ class LookupNode(Node):
         return upstream_of(self.parents[1:])
 
     @property
-    def subject(self) -> str:
-        """The subject of warnings about the join."""
-        topics = ", ".join(map(repr, sorted(topics_of(self.table_steps))))
-        return f"{self.program.subject}, lookup in {topics}"
+    def table_names(self) -> str:
+        """The topics of the table, for messages."""
+        return ", ".join(map(repr, sorted(topics_of(self.table_steps))))
 
     @property
     def table_sources(self) -> list[SourceNode]:
@@ -87,7 +98,34 @@ class LookupNode(Node):
         )
 
     @property
-    def is_versioned(self) -> bool:
-        """Whether the program asks for the row of each record's time."""
-        is_declared = not self.program.versioned_tables.isdisjoint(self.table_steps)
-        return self.rule.is_versioned or (is_declared and self.is_table_repeatable)
+    def _choices(self) -> set[bool]:
+        """The `versioned` arguments of the tables that this one is computed from."""
+        chosen = self.program.versioned_tables
+        return {chosen[step] for step in self.table_steps if step in chosen}
+
+    @property
+    def wants_latest(self) -> bool:
+        """Whether a late record finds the latest row instead of the row of its time."""
+        return self.rule.wants_latest or self._choices == {False}
+
+    @cached_property
+    def is_explicit(self) -> bool:
+        """Whether the program asks for the row of each record's time, so that no row applies before its own."""
+        return self.rule.is_explicit or True in self._choices
+
+    @property
+    def replaced_rows(self) -> StoreSpec | None:
+        """The store of the table's earlier versions, if the join uses them.
+
+        An aggregate changes with every record, so its versions are kept only if a record can follow later ones.
+        """
+        spec = self.parents[1].store
+        assert spec is not None
+        computed = {step.store for step in self.table_steps if step.store is not None}
+        is_aggregated = any(store.name in self.program.aggregates for store in computed)
+        if self.wants_latest or any(store.windows for store in computed):
+            return None
+        if is_aggregated and not (self.is_reordered or self.rule.is_explicit):
+            return None
+        raw = self.program.format("bytes", "value")
+        return StoreSpec(STORE_PREFIX + spec.name, raw, raw, make=cast(Any, ReplacedRows), join_ms=KEEP_MS)

@@ -9,39 +9,30 @@ may have had its row in the gap. So may a record of any other key, once the tomb
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from streamlog import pitfalls
-from streamlog.streams.rows.event_time import format_time
+from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.steps.joins.lookup_node import LookupNode
-
-_REMEDY: Final = (
-    "To join the current rows instead, use a `global_table`, or in SQL create a table that joins `(SELECT * FROM name)`. "
-    'To keep earlier rows from now on, call `alter_config(min_compaction_lag_ms="30d")` on the table, with the age of '
-    "the oldest records to be joined"
-)
 
 
 class TableGap:
-    """The times for which one partition of a table may lack rows, because of the gaps from one offset on.
+    """The times for which one partition of a table may lack rows.
 
     Attributes:
-        first_ms: The time of the partition's first record.
+        offset: The first offset whose record has been removed. It must be set before a later record is added.
         until_ms: The time from which no row is missing.
     """
 
-    def __init__(self, offset: int, expired_ms: int, has_keys: bool) -> None:
+    def __init__(self, expired_ms: int, has_keys: bool) -> None:
         """Start with no records.
 
         Args:
-            offset: The first offset that was removed before it was read.
             expired_ms: The time before which tombstones can have been removed.
             has_keys: Whether the rows will have the keys that are looked up. Otherwise any key may be affected.
         """
-        self._offset = offset
+        self.offset = UNLIMITED
         self._expired_ms = expired_ms
         self._has_keys = has_keys
         self._complete_ms: dict[bytes | None, int] = {}
@@ -50,15 +41,12 @@ class TableGap:
         self._deleted_ms = -1
         """The time before which a key may have vanished with its tombstone."""
         self._next_offset = 0
-        self.first_ms = -1
         self.until_ms = -1
 
     def add(self, rows: RowBatch) -> None:
         """Add the next rows from the start of the partition, whose `order` is their offset."""
-        if self.first_ms < 0:
-            self.first_ms = rows.timestamps[0]
         for key, timestamp, offset in zip(rows.keys, rows.timestamps, rows.order, strict=True):
-            if offset < self._offset:
+            if offset < self.offset:
                 self._since_ms = timestamp
                 self._complete_ms[key] = -1
             else:
@@ -77,12 +65,3 @@ class TableGap:
         """Return whether a gap could have held the row that a key had at a time."""
         complete_ms = self._complete_ms.get(key, self._deleted_ms) if self._has_keys else self.until_ms
         return self._since_ms <= time_ms < complete_ms
-
-
-def warn_of_missing_version(join: LookupNode, time_ms: int) -> None:
-    """Report a record whose row may be gone. The message has no key, because that may have been erased."""
-    message = (
-        f"a record from {format_time(time_ms)} is older than any remaining version of its row. The version of its "
-        "time may have been removed by compaction, so such records find another row or none"
-    )
-    pitfalls.warn("rows-newer-than-events", join.subject, message, count=0, remedy=_REMEDY)

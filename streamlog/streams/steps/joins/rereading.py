@@ -107,9 +107,8 @@ class RepeatedSteps:
         self._task = rereader.new_task(_IgnoredFaults(rereader.cluster, program.name, "skip", None))
         steps = upstream_of([last] if last else [])
         self._task.ownership.copying.update(step for step in steps if step.modifies)
-        needs_stores = any(step.meets for step in steps)
         self._operators = {
-            node: handed_on if node.kind in STORING and not needs_stores else node.open(self._task)
+            node: handed_on if node.kind in STORING else node.open(self._task)
             for node in program.topology.nodes
             if node in steps
         }

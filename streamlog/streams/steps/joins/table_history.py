@@ -1,10 +1,6 @@
-"""The versions of a table's rows, for lookups as of a record's time (KIP-889).
+"""An index of a table's topic, for the lookups that the task's own stores cannot answer.
 
-They are an index of the table's topic, and are stored nowhere else. The topic's options therefore decide how long a
-version lasts, erasure has no copy to find, and a program can become versioned without a rebuild.
-
-A record gets the version that was written last among those that are not newer than itself. Unlike in Kafka Streams,
-a backdated write also replaces newer versions, because it is the one that compaction keeps.
+It is loaded when the first such lookup occurs, and is stored nowhere.
 """
 
 from __future__ import annotations
@@ -14,8 +10,11 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.client.reading.compacted_offsets import GapFinder
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.internals import runtime_of
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.joins.missing_versions import TableGap
 from streamlog.streams.steps.joins.rereading import RepeatedSteps, Rereader
 
 if TYPE_CHECKING:
@@ -32,63 +31,41 @@ class RowVersion(NamedTuple):
 
     timestamp: int
     partition: int
-    offset: int
     value: Value
 
 
-class RowVersions:
-    """The versions of each key in time order.
+class TableHistory:
+    """The versions that remain in some partitions of a table's topics, and the gaps among them.
 
-    Attributes:
-        first_ms: The time of each partition's first record.
-        gaps: The first offset of each partition whose record has been removed, if there is one.
+    It has no versions unless the table's rows can be computed again.
     """
 
-    def __init__(self) -> None:
-        self._by_key: dict[bytes | None, list[RowVersion]] = {}
-        self.first_ms: dict[int, int] = {}
-        self.gaps: dict[int, int] = {}
-
-    def add(self, partition: int, rows: RowBatch) -> None:
-        """Add the next rows of a partition, whose `order` is their offset."""
-        self.first_ms.setdefault(partition, rows.timestamps[0])
-        for key, timestamp, offset, value in zip(
-            rows.keys, rows.timestamps, rows.order, rows.shown, strict=True
-        ):
-            if key is None:
-                continue
-            versions = self._by_key.setdefault(key, [])
-            while versions and versions[-1].timestamp >= timestamp and versions[-1].partition == partition:
-                versions.pop()
-            # A key is in several partitions if the topic has gained some.
-            insort(versions, RowVersion(timestamp, partition, offset, value), key=_rank)
-
-    def nearest(self, key: bytes | None, time_ms: int) -> RowVersion | None:
-        """Return a key's version at a time, or else its oldest one, or None if it has none."""
-        versions = self._by_key.get(key)
-        return versions[max(0, bisect_right(versions, time_ms, key=_timestamp) - 1)] if versions else None
-
-    def follows_gap(self, version: RowVersion) -> bool:
-        """Return whether a record before a version has been removed."""
-        return self.gaps.get(version.partition, version.offset) < version.offset
-
-
-class TableHistory:
-    """Keeps `versions` up to date with some partitions of a table's topic."""
-
-    def __init__(self, rereader: Rereader, join: LookupNode, partitions: list[TopicPartition]) -> None:
+    def __init__(
+        self, rereader: Rereader, join: LookupNode, partitions: list[TopicPartition], orders_by_time: bool
+    ) -> None:
+        """Prepare without reading. See `ReplacedRows` for `orders_by_time`."""
         self._rereader = rereader
         self._partitions = partitions
-        (self._source,) = join.table_sources
-        self._steps = RepeatedSteps(rereader, join, join.parents[1])
+        self._orders_by_time = orders_by_time
+        self._sources = {node.topic: node for node in join.table_sources}
+        self._has_rows = join.is_table_repeatable
+        self._has_keys = self._has_rows or join.has_stored_keys
+        self._steps = RepeatedSteps(rereader, join, join.parents[1] if self._has_rows else None)
         self._consumer = rereader.consumer()
-        self._finders: dict[int, GapFinder] = {}
+        self._finders: dict[TopicPartition, GapFinder] = {}
         self._records = 0
         self._reload_records = 0
-        self.versions = RowVersions()
+        self._by_key: dict[bytes | None, list[RowVersion]] = {}
+        self.gaps: dict[TopicPartition, TableGap] = {}
 
     def close(self) -> None:
         self._consumer.close()
+
+    def version(self, key: bytes | None, time_ms: int) -> RowVersion | None:
+        """Return a key's version at a time, or None if none is that old."""
+        versions = self._by_key.get(key, ())
+        index = bisect_right(versions, time_ms, key=_timestamp)
+        return versions[index - 1] if index else None
 
     def catch_up(self) -> None:
         """Read the records that have been written since the last call.
@@ -99,14 +76,17 @@ class TableHistory:
             self._load()
 
     def _load(self) -> None:
-        self.versions = RowVersions()
+        cluster = self._rereader.cluster
+        self._by_key = {}
         self._records = 0
         self._consumer.assign(self._partitions)
         for tp, first in self._consumer.beginning_offsets(self._partitions).items():
             self._consumer.seek(tp, first)
-            self._finders[tp.partition] = GapFinder(self._rereader.cluster, tp, first)
+            self._finders[tp] = GapFinder(cluster, tp, first)
+            retention_ms = int(readable_config(cluster, tp.topic).get("delete.retention.ms", 0))
+            self.gaps[tp] = TableGap(runtime_of(cluster).clock.wall_ms() - retention_ms, self._has_keys)
             if first:
-                self.versions.gaps[tp.partition] = 0
+                self.gaps[tp].offset = 0
         self._read()
         self._reload_records = max(RELOAD_RECORDS_MIN, 2 * self._records)
 
@@ -116,11 +96,25 @@ class TableHistory:
         for columns in self._rereader.poll_until(
             self._consumer, self._consumer.end_offsets(self._partitions)
         ):
+            tp = TopicPartition(columns.topic, columns.partition)
+            gap = self.gaps[tp]
             self._records += len(columns)
-            gap = self._finders[columns.partition].advance(columns.offsets)
-            if gap is not None:
-                self.versions.gaps.setdefault(columns.partition, gap)
+            if (offset := self._finders[tp].advance(columns.offsets)) is not None:
+                gap.offset = min(gap.offset, offset)
                 is_complete = False
-            for rows in self._steps.rows(self._source, columns):
-                self.versions.add(columns.partition, rows)
+            for rows in self._steps.rows(self._sources[tp.topic], columns):
+                gap.add(rows)
+                if self._has_rows:
+                    self._add(tp.partition, rows)
         return is_complete
+
+    def _add(self, partition: int, rows: RowBatch) -> None:
+        for key, timestamp, value in zip(rows.keys, rows.timestamps, rows.shown, strict=True):
+            versions = self._by_key.setdefault(key, [])
+            if value is None or not self._orders_by_time:
+                while (
+                    versions and versions[-1].timestamp >= timestamp and versions[-1].partition == partition
+                ):
+                    versions.pop()
+            # A key is in several partitions if the topic has gained some.
+            insort(versions, RowVersion(timestamp, partition, value), key=_rank)

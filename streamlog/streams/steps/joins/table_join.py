@@ -29,13 +29,14 @@ from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import copied, is_read_only, read_only
 from streamlog.streams.rows.expressions import Expression
+from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import filled, kept
-from streamlog.streams.steps.joins.as_of import AsOf, LateLookups, LookupSample
+from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.joins.lookup_node import DEFAULT_RULE, LookupNode, LookupRule
-from streamlog.streams.steps.joins.stale_lookups import StaleLookups
+from streamlog.streams.steps.joins.timed_lookups import TimedLookups
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable
@@ -167,30 +168,20 @@ def join_table(
     format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
-        as_of = AsOf(table, task, with_timestamps=node.is_versioned)
-        # A task that only repeats the steps has no context.
-        context = cast("LookupContext | None", task.contexts.get(node))
-        is_checked = not (
-            node.rule.wants_latest or as_of.is_aggregated
-        )  # an aggregate changes with every record
-        sample = task.samples[node] = LookupSample(as_of, drops_misses=needs_table and is_checked)
-        late = LateLookups(as_of, task, node, program.cluster) if is_checked else None
-        stale = StaleLookups(node, task, context.earlier_lookups) if context and node.rule.view else None
+        as_of = AsOf(table, task, with_timestamps=node.replaced_rows is not None)
+        context = cast("LookupContext", task.contexts[node])
+        timed = None if node.wants_latest else TimedLookups(context, task, as_of)
 
         def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
-            if stale is not None:
-                stale.check(rows, changes)
-            if late is not None and context is not None and context.history is None:
-                late.check(rows, changes)
-            if rows is None or not len(rows):
-                return None
-            if has_none(rows.shown):
+            if timed is not None:
+                timed.on_changes(changes)
+            if rows and has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
-            if context is None:
-                others = as_of.values(rows.keys, rows.order, changes)
-            else:
-                others = context.values(task, as_of, rows, changes)
-            sample.add(rows, others)
+            if not rows:
+                return None
+            others = as_of.values(rows.keys, rows.order, changes)
+            if timed is not None:
+                rows, others = timed.corrected(rows, others, changes)
             task.faults.note_lookups(node, others)
             if condition is not None:
                 others = _satisfying(task, condition, rows, others, node)
@@ -219,6 +210,8 @@ def join_table(
     )
     node.rule = rule
     node.program = program
+    spec = None if table.results else table.node.store
+    node.row_format = (program.format(UNNAMED, "value") if spec is None else spec.format).exact
     return program.stream(program.add(node), stream.key_format, format)
 
 
