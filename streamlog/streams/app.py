@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from streamlog.streams.deployment.findings import Plan
     from streamlog.streams.running.background import ContextRun
     from streamlog.streams.running.description import Description
+    from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.views import StoreView
     from streamlog.streams.steps.joins.global_table import GlobalTable
 
@@ -150,6 +151,7 @@ class Streams(SuggestsNames):
         )
         self.program = RunnableProgram(name, _opened(cluster), options, self._hooks)
         """The application's definition, for internal use."""
+        self.program.start_edited = _start_edited
         # After `create_task(cluster.run(app))`, a store can be read before that task has started.
         self.program.run.is_started = isinstance(cluster, AsyncCluster)
         self._sources: dict[tuple[str, ...], Stream[Any, Any]] = {}
@@ -496,7 +498,7 @@ class Streams(SuggestsNames):
 
         Args:
             name: The store or topic that the finding names. For an input topic without a finding, this accepts
-                that `reset` rebuilds stores from the records that the topic still has.
+                that `reset` computes stores from the records that the topic still has.
             was: The previous name of a renamed store, whose state it takes over.
 
         Raises:
@@ -507,7 +509,7 @@ class Streams(SuggestsNames):
 
         accept_finding(self.program, name, was)
 
-    def reset(self, store: str = OMITTED, *, publish: bool = False, include_late: bool | None = None) -> None:
+    def reset(self, store: str = OMITTED, *, publish: bool = True, include_late: bool | None = None) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
         After a full reset, the next run reads the inputs from the beginning and writes all output again.
@@ -516,7 +518,7 @@ class Streams(SuggestsNames):
             store: The name of a store to rebuild immediately from all input that has been processed so far,
                 together with the stores that depend on it. The old state is kept until the new one is complete.
             publish: Whether a rebuild corrects the outputs that hold its tables, by writing the rows that differ
-                and deleting those that no longer exist. By default it writes no output.
+                and deleting those that no longer exist. False writes no output.
             include_late: True makes a rebuild count every stored record, however late. Unread input is first
                 processed as by `run(stop_at_end=True)`. False applies the current grace period to all records.
                 By default, a rebuild keeps the records that this option or a longer grace period has counted.
@@ -525,14 +527,14 @@ class Streams(SuggestsNames):
             IllegalStateError: The application is running, in this process or another.
             ConfigError: The application computes no store with this name, or `include_late` is invalid.
             TopologyChangedError: The store cannot be rebuilt, because input has been deleted, timers change it or
-                its lookups find no rows.
+                its lookups find no rows; or a full reset would delete results whose input has been deleted.
         """
-        from streamlog.streams.running.reset import check_include_late, reset, warn_of_loss
+        from streamlog.streams.running.reset import check_include_late, check_no_loss, reset
 
         chosen = selection("store", store)
         check_include_late(chosen, include_late)
         if chosen is None:
-            warn_of_loss(self.program)
+            check_no_loss(self.program)
         reset(self.program, chosen, publish, include_late)
 
     def describe(self) -> Description:
@@ -611,6 +613,12 @@ class HookedStreams(Streams):
     def __init__(self, cluster: Cluster, name: str, hooks: Hooks | None, exactly_once: bool) -> None:
         self._hooks = hooks or Hooks()
         super().__init__(cluster, name, exactly_once=exactly_once)
+
+
+def _start_edited(program: RunnableProgram, cluster: Cluster) -> Engine:
+    from streamlog.streams.running.pending_edits import start_edited
+
+    return start_edited(program, cluster)
 
 
 def _check_store(store: object) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.services.flow_registry import components
+from streamlog.client.services.flow_registry import components, publish
 from streamlog.streams.app import Streams
 from streamlog.streams.deployment.manifest import MANIFEST
 from streamlog.streams.deployment.survey import read_committed
@@ -22,7 +22,7 @@ def kind_of_program(cluster: Cluster, name: str) -> str | None:
     if _has_manifest(cluster, name):
         return "query" if component is not None and component.kind == "query" else "application"
     if name not in cluster.groups:
-        return None
+        return "application" if component is not None and component.error else None
     return "group" if component is None else component.kind
 
 
@@ -47,3 +47,5 @@ def delete_application(cluster: Cluster, name: str) -> None:
         check_stopped(program, "delete it")
     for program in programs:
         delete_recorded(program, cluster)
+    if (component := components(cluster).get(f"group:{name}")) is not None:
+        publish(cluster, component, error="")

@@ -54,8 +54,6 @@ class Hooks:
     """The name of the program's kind in messages and in `Cluster.flow`."""
     reset_advice: str | None = None
     """A sentence that replaces the advice to call `app.reset()`."""
-    rebuild_advice: str | None = None
-    """A sentence that replaces the advice to call `app.reset(store)`."""
     rename_advice = "give the store and its outputs new names"
     """The way to keep new results apart from old ones."""
     current_rows_advice = "join app.global_table(topic) and rebuild again"

@@ -426,6 +426,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 open,
                 detail=[name_of(topic) for topic in branches],
                 arguments=described(conditions=columns),
+                functions=columns,
                 asks=looks_at(*columns),
                 passes=ALL,
                 is_by_row=True,

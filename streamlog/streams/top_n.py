@@ -202,13 +202,14 @@ def _top(
     if not rows.is_table:
         results = program.results[name] = partial(results_of, rows.format)
         node = top(rows, ranking, name, repr(arguments), key_format=key_format)
+        node.functions = [arguments.by]
         return program.table(node, key_format, None, results=results)
     lifetime, windows = Lifetime(), cast(AnyTable, of).windows
     if windows is not None:
         lifetime = Lifetime(lambda groups, _: [split_key(group)[1] + windows.keep_ms for group in groups])
-    table = program.table(
-        top(rows, ranking, f"{name}-rows", repr(arguments), lifetime, key_format), key_format, None, windows
-    )
+    node = top(rows, ranking, f"{name}-rows", repr(arguments), lifetime, key_format)
+    node.functions = [arguments.by]
+    table = program.table(node, key_format, None, windows)
     return kept_as(table, name) if is_named else table
 
 

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 LIST = "list streams applications with their lag and state stores"
 LIST_DESCRIPTION = """\
-Lists both running and finished applications, based on their consumer groups and state stores.
-A stateless application is an ordinary consumer group and appears in `streamlog groups list`."""
+Lists running, ended and failed applications, the last with the error and the record that caused it.
+A stateless application that has not failed is an ordinary consumer group; see `streamlog groups list`."""
 RUN = """\
 PROGRAM is a Python file. Every top-level Streams object in it runs until Ctrl-C or SIGTERM, and
 work in progress is committed before exiting. The program's directory is opened as with shared=True,
@@ -114,35 +114,40 @@ def _add_reset(streams: Any) -> None:
     reset.add_argument(
         "--store",
         metavar="NAME",
-        help="rebuild only this state store and those that depend on it, without writing any output again",
+        help="rebuild only this state store and those that depend on it",
     )
     reset.add_argument(
         "--publish",
-        action="store_true",
-        help="with --store, also correct the outputs that hold the rebuilt tables",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="with --store, whether to correct the outputs that hold the rebuilt tables",
     )
 
 
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.client.services.flow_registry import components
+
     with reading(arguments) as cluster:
         topics, found = cluster.topics, []
-        for name in cluster.groups:
+        errors = {each.name: each.error for each in components(cluster).values() if each.error}
+        for name in sorted({*cluster.groups, *errors}):
             stores = sorted(
                 topic[len(name) + 1 : -len("-changelog")]
                 for topic in topics
                 if topic.startswith(f"{name}-") and topic.endswith("-changelog")
             )
-            if not stores and f"{name}-stores" not in topics:
+            if not stores and f"{name}-stores" not in topics and name not in errors:
                 continue
             group = cluster.consumer_group(name)
             members = len(group.members())
             found.append(
                 {
                     "application": name,
-                    "state": "running" if members else "ended",
+                    "state": "running" if members else "failed" if name in errors else "ended",
                     "processes": members,
                     "lag": sum(group.lag().values()),
                     "stores": stores,
+                    **({"error": errors[name]} if name in errors else {}),
                 }
             )
     if terminal.json:
@@ -152,7 +157,11 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
             f"{arguments.dir} has no streams applications yet; start one with `streamlog streams run PROGRAM`"
         )
     else:
-        terminal.table(tuple(found[0]), [list(row.values()) for row in found])
+        columns = tuple(name for name in found[0] if name != "error")
+        terminal.table(columns, [[row[name] for name in columns] for row in found])
+        for row in found:
+            if "error" in row:
+                terminal.lines(f"{row['application']}: {row['error']}")
     return 0
 
 

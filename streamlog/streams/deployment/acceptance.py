@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from streamlog.errors import ConfigError
 from streamlog.streams.deployment.changes import StoreChange, compare_store
-from streamlog.streams.deployment.comparison import known_manifest, store_changes
+from streamlog.streams.deployment.comparison import compare, known_manifest, store_changes
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
 from streamlog.streams.deployment.lifecycle import Deployment, commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, Manifest, write_recorded
@@ -23,17 +23,26 @@ def accept(program: ProgramBuilder, deployment: Deployment, name: str, was: str 
     """Resolve the findings about a store or topic. The application must not be running."""
     cluster, parts, facts = program.cluster, deployment.parts, deployment.facts
     about = [finding for finding in deployment.plan().findings if finding.name == name]
-    findings, change = (
-        [finding for finding in about if not finding.is_safe],
-        store_changes(parts, facts).get(name),
-    )
+    # Accepting a new store or aggregate also keeps the next start from computing it.
+    found = [*compare(parts, facts), *deployment.outputs.findings()]
+    findings = [each for each in found if each.name == name and not each.is_safe]
+    if program.hooks.accepts_gaps:
+        findings = [finding for finding in findings if finding.kind is not Kind.GAP]
+    change = store_changes(parts, facts).get(name)
+    manifest = known_manifest(parts, facts)
+    is_lost = name in parts.inputs and name in deployment.lost_inputs()
+    if is_lost:
+        manifest = replace(manifest, accepted=[*manifest.accepted, name])
     for finding in findings:
         is_readable = finding.kind is Kind.CHANGED and change is not None and change.can_accept
         if ACCEPT not in finding.remedies and not is_readable:
+            if is_lost:  # only a full reset helps, which the accepted loss now allows
+                return write_recorded(cluster, facts.application, {MANIFEST: manifest})
             raise _invalid("name", name, f"this cannot be accepted: {finding}")
-    manifest = known_manifest(parts, facts)
+    if was is None and change is not None and change.was != name and findings:
+        was = change.was
     if was is not None or (
-        change is not None and any(f.kind in (Kind.CHANGED, Kind.STALE) for f in findings)
+        change is not None and any(f.kind in (Kind.CHANGED, Kind.EXTENDED, Kind.STALE) for f in findings)
     ):
         change = change if was is None else _take_over(deployment, manifest, name, was)
         assert change is not None
@@ -53,6 +62,8 @@ def accept(program: ProgramBuilder, deployment: Deployment, name: str, was: str 
             manifest.inputs[name] = replace(now, partitions=before.partitions, may_be_compacted=True)
         elif any(finding.kind in (Kind.GAP, Kind.RECREATED) for finding in findings):
             manifest.inputs[name] = replace(now, is_complete=False)
+    if any(finding.kind in (Kind.ADDED, Kind.UNFILLED, Kind.DELETED, Kind.RENAMED) for finding in findings):
+        manifest = replace(manifest, accepted=[*manifest.accepted, name])
     for finding in findings:
         entries |= _resolve(cluster, deployment, manifest, finding)
     write_recorded(cluster, facts.application, {MANIFEST: manifest, **entries})

@@ -42,6 +42,14 @@ def digest_of(given: object) -> str:
     return checksum(" ".join(digests)) if all(digests) else ""
 
 
+def is_user_function(given: object) -> bool:
+    """Return whether an object is, or wraps, a callable that could have side effects, unlike an expression."""
+    function = _unwrapped(given)
+    if isinstance(function, FunctionType):
+        return not function.__code__.co_filename.startswith(_PACKAGE)
+    return callable(function) and not isinstance(function, (Expression, itemgetter, attrgetter))
+
+
 def _unwrapped(function: Any) -> object:
     for _ in range(_WRAPPERS_MAX):
         if isinstance(function, Expression):

@@ -11,7 +11,7 @@ from streamlog.client.declarations.holds import end_of_hold
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.changes import StoreChange, compare_store, shortened_retention
-from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, PUBLISH, REBUILD, Finding, Kind
+from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, REBUILD, Finding, Kind
 from streamlog.streams.deployment.manifest import InputPart, Manifest, Offsets, Recorded, StorePart
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import UNFINISHED, difference
@@ -199,26 +199,30 @@ def compare(parts: Parts, facts: Facts) -> list[Finding]:
     """Return all differences that matter, whether they are safe or not."""
     if (swap := facts.recorded.swap) is not None:
         name = min(swap.sources)
-        return [Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD,))]
+        return [Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD,), is_safe=swap.is_automatic)]
     known = known_manifest(parts, facts)
     findings = [
         Finding(Kind.OWNER, topic, f"topic {topic!r} belongs to application {owner!r}; rename one of the two")
         for topic, owner in facts.owners.items()
     ]
     if facts.members and not is_same_version(parts, known):
-        problem = (
-            "another version with different stores or repartition topics is running; stop all its processes "
-            "first. A process that was killed counts until its session has expired"
-        )
-        return [*findings, Finding(Kind.RUNNING, facts.application, problem)]
+        return [*findings, other_version(facts.application, "stores or repartition topics")]
     findings += _input_findings(parts, facts, known)
     findings += _position_findings(parts, facts, known)
     findings += _store_findings(parts, facts, known)
-    findings += _output_findings(parts, known)
     findings += _move_findings(parts, facts)
     if not any(finding.kind is Kind.PARTITIONS for finding in findings):
         findings += _partition_findings(parts, facts)
     return findings
+
+
+def other_version(application: str, difference: str) -> Finding:
+    """Return the finding that a version of the program with some difference has not been stopped."""
+    problem = (
+        f"another version with different {difference} is running; stop all its processes first. A process that "
+        "was killed counts until its session has expired"
+    )
+    return Finding(Kind.RUNNING, application, problem)
 
 
 def _unfinished(name: str) -> str:
@@ -315,9 +319,9 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
         if before is not None and facts.has_changelog(name):
             yield from _resumed_store(name, parts, known, facts, changes.get(name))
         elif name in changes:
-            yield _upgraded(name, changes[name])
-        elif not facts.offsets_of(store.inputs) or name in parts.table_topics:
-            continue  # there are no earlier records, or the table is loaded from its topic
+            yield _upgraded(name, changes[name], parts, facts)
+        elif not facts.offsets_of(store.inputs) or name in (*parts.table_topics, *known.accepted):
+            continue  # there are no earlier records, the table is loaded from its topic, or it may start empty
         elif before is not None and not before.is_retired:
             remedies = (REBUILD,) if parts.tables[name] else (REBUILD, ACCEPT)
             yield Finding(Kind.DELETED, name, f"the changelog of store {name!r} was deleted", remedies)
@@ -337,9 +341,9 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
                 Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=_predecessor(parts, known, name, orphans)
             )
         else:
-            problem = f"store {name!r} is new, and starts with the next records"
+            problem = f"store {name!r} is new, and lacks the records that were read before"
             was = _predecessor(parts, known, name, [old for old in removed if facts.has_changelog(old)])
-            yield Finding(Kind.ADDED, name, problem, (REBUILD,), is_safe=True, was=was)
+            yield Finding(Kind.ADDED, name, problem, (REBUILD, ACCEPT), was=was)
     for name in removed:
         yield Finding(
             Kind.REMOVED, name, f"store {name!r} is no longer used; its changelog is kept", is_safe=True
@@ -353,24 +357,23 @@ def _predecessor(parts: Parts, known: Manifest, name: str, candidates: list[str]
     return next((change.was for change in changes if change.offers_accept), None)
 
 
-def _upgraded(name: str, change: StoreChange) -> Finding:
+def _upgraded(name: str, change: StoreChange, parts: Parts, facts: Facts) -> Finding:
+    # The statement that edits a query has decided about its new aggregates.
+    if change.added and not parts.hooks.rebuilds_whole and facts.offsets_of(parts.stores[name].inputs):
+        return _extended(name, change)
     effects = [
         f"store {name!r} keeps its state" + ("" if change.was == name else f" from the name {change.was!r}"),
         *(f"{aggregate} is new, and starts empty" for aggregate in change.added),
         *(f"the state of {aggregate} is deleted" for aggregate in change.removed),
     ]
-    return Finding(Kind.UPGRADED, name, "; ".join(effects), (REBUILD,) if change.added else (), is_safe=True)
+    return Finding(Kind.UPGRADED, name, "; ".join(effects), is_safe=True)
 
 
-def _output_findings(parts: Parts, known: Manifest) -> Iterator[Finding]:
-    for sink, output in parts.outputs.items():
-        before = known.outputs.get(sink)
-        if before is not None and before.store == output.store and edited_steps(before.code, output.code):
-            problem = (
-                f"a step between store {output.store!r} and {sink} has changed, but the output keeps the rows of "
-                "the earlier version until their keys are updated"
-            )
-            yield Finding(Kind.OUTDATED, output.store, problem, (PUBLISH,), is_safe=True)
+def _extended(name: str, change: StoreChange) -> Finding:
+    problem = (
+        f"{', '.join(change.added)} is new in store {name!r}, and lacks the records that were read before"
+    )
+    return Finding(Kind.EXTENDED, name, problem, (REBUILD, ACCEPT) if change.can_accept else (REBUILD,))
 
 
 def _resumed_store(
@@ -391,6 +394,8 @@ def _resumed_store(
             f"{needed}, so keys would be separated from their state"
         )
         yield Finding(Kind.PARTITIONS, name, problem, (FULL_RESET,))
+    elif change is not None and not change.is_safe and change.is_extended and not parts.hooks.rebuilds_whole:
+        yield _extended(name, change)
     elif change is not None and not change.is_safe:
         old, new = (before.signature, store.signature)
         how = (
@@ -410,22 +415,20 @@ def _resumed_store(
             f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read: "
             + end_of_hold(parts.hooks.kind)
         )
-        yield Finding(
-            Kind.UNDELETED, name, problem, (REBUILD,) if parts.hooks.rebuilds_whole else (PUBLISH, REBUILD)
-        )
+        yield Finding(Kind.UNDELETED, name, problem, (REBUILD,))
     elif before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
         problem = f"store {name!r} {before.flaw or 'lacks the records that versions without it have read'}"
         is_coupled = parts.tables[name] or name in parts.table_topics
         yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))
     else:
         if change is not None:
-            yield _upgraded(name, change)
+            yield _upgraded(name, change, parts, facts)
         if steps := edited_steps(before.code, store.code):
             problem = (
                 f"the function of a step before store {name!r} has been edited ({', '.join(steps)}), so the store "
                 "mixes the results of two versions"
             )
-            yield Finding(Kind.EDITED, name, problem, (PUBLISH, REBUILD), is_safe=True)
+            yield Finding(Kind.EDITED, name, problem, (REBUILD,), is_safe=True)
 
 
 def _partition_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:

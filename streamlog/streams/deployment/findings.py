@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 
 REBUILD: Final = "rebuild"
-PUBLISH: Final = "publish"
 FULL_RESET: Final = "reset"
 ACCEPT: Final = "accept"
 
@@ -21,9 +20,11 @@ class Kind(str, Enum):
     REMOVED = "store removed"
     RESTORED = "offsets restored"
     UPGRADED = "store upgraded"
+    EXTENDED = "aggregate added"
     GROWN = "input repartitioned"
     EDITED = "function edited"
     OUTDATED = "output outdated"
+    UNFILLED = "output lacks rows"
     CHANGED = "store changed"
     RENAMED = "store renamed"
     OVER_TABLE = "store added over a table"
@@ -40,7 +41,12 @@ class Kind(str, Enum):
     OWNER = "topic of another application"
 
 
+COMPUTED: Final = (Kind.ADDED, Kind.EXTENDED, Kind.OVER_TABLE, Kind.UNFILLED)
+"""The kinds of findings that a start resolves by a rebuild, if they are safe."""
 _EFFECTS: Final = {
+    Kind.ADDED: "start it with the next records",
+    Kind.EXTENDED: "keep the state and start the aggregate with the next records",
+    Kind.UNFILLED: "write only the next changes",
     Kind.CHANGED: "keep the state as it is",
     Kind.RENAMED: "start it empty",
     Kind.STALE: "continue without them",
@@ -61,8 +67,7 @@ class Finding(msgspec.Struct, frozen=True):
         name: The store or topic that it is about, or the application.
         problem: A description.
         remedies: The calls that resolve it, any one of which is enough: `"rebuild"` is `app.reset(name)`,
-            `"publish"` is `app.reset(name, publish=True)`, `"reset"` is `app.reset()`, and `"accept"` is
-            `app.accept(name)`. A safe finding can have remedies too.
+            `"reset"` is `app.reset()`, and `"accept"` is `app.accept(name)`. A safe finding can have remedies too.
         is_safe: Whether the application can run regardless.
         was: For a store whose name has changed, the probable previous name.
     """
@@ -81,18 +86,8 @@ class Finding(msgspec.Struct, frozen=True):
     def advice(self) -> list[str]:
         """A sentence for each remedy, with its call and its command."""
         name, word = self.name, quote(self.name)
-        caveat = "leave its outputs as they are and " if PUBLISH in self.remedies else ""
         advice = {
-            REBUILD: (
-                f"{caveat}rebuild it from its inputs",
-                f"reset({name!r})",
-                f"reset PROGRAM --store {word}",
-            ),
-            PUBLISH: (
-                "rebuild it and correct its outputs",
-                f"reset({name!r}, publish=True)",
-                f"reset PROGRAM --store {word} --publish",
-            ),
+            REBUILD: ("rebuild it from its inputs", f"reset({name!r})", f"reset PROGRAM --store {word}"),
             FULL_RESET: ("recompute everything and write all output again", "reset()", "reset PROGRAM"),
             ACCEPT: (_EFFECTS.get(self.kind, ""), f"accept({name!r})", f"accept PROGRAM {word}"),
         }

@@ -7,18 +7,19 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.record import TopicPartition
+from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.streams.deployment.comparison import (
     Facts,
     compare,
     is_same_version,
+    known_manifest,
     next_manifest,
     store_changes,
 )
-from streamlog.streams.deployment.findings import FULL_RESET, PUBLISH, REBUILD, Finding, Kind, Plan
+from streamlog.streams.deployment.findings import COMPUTED, FULL_RESET, REBUILD, Finding, Kind, Plan
 from streamlog.streams.deployment.incomplete_windows import announce_misfit
 from streamlog.streams.deployment.manifest import (
     GROWN,
@@ -32,7 +33,6 @@ from streamlog.streams.deployment.manifest import (
 from streamlog.streams.deployment.old_forms import with_decimals, with_manifest
 from streamlog.streams.deployment.outdated_outputs import (
     delete_stale_rows,
-    note_outdated,
     note_unknown_groups,
 )
 from streamlog.streams.deployment.parts import Parts, parts_of
@@ -42,24 +42,26 @@ from streamlog.streams.deployment.replay_limits import (
     find_obstacle,
     missing_input,
     rebuilt_together,
+    repeated_function,
     warn_of_compacted_streams,
 )
 from streamlog.streams.deployment.survey import survey
+from streamlog.streams.deployment.table_outputs import TableOutputs
 from streamlog.streams.deployment.upgrade import upgrade, upgrade_forms
-from streamlog.streams.rows.topology import changelog_topic, upstream_of
+from streamlog.streams.rows.topology import changelog_topic, topics_of, upstream_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.topology import Subtopology
+    from streamlog.streams.rows.topology import Node, Subtopology
 
-_WARNINGS: Final = {
-    Kind.ADDED: "store-starts-empty",
-    Kind.UPGRADED: "aggregate-starts-empty",
-    Kind.OUTDATED: "output-keeps-old-rows",
-}
+_PENDING: Final = (*COMPUTED, Kind.OUTDATED, Kind.UNFINISHED)
+
+
+class PendingEdits(Exception):
+    """The program can run once `running/pending_edits.py` has computed its new stores and outputs."""
 
 
 class Deployment:
@@ -73,6 +75,7 @@ class Deployment:
         self.facts: Facts = with_manifest(
             program, cluster, self.parts, survey(cluster, program.name, self.parts)
         )
+        self.outputs = TableOutputs(program, cluster, self.facts)
         self._history = OffsetHistory(cluster, program.name)
         """Watches the offsets of a program that has no stores topic to record them in."""
         self._has_committed = False
@@ -80,15 +83,44 @@ class Deployment:
     def plan(self) -> Plan:
         """Return the findings."""
         findings = compare(self.parts, self.facts)
+        if self.facts.recorded.swap is None:
+            findings += self.outputs.findings()
         if self._program.hooks.accepts_gaps:
             findings = [replace(each, is_safe=True) if each.kind is Kind.GAP else each for each in findings]
-        return Plan(self._name, tuple(map(self._with_loss, map(self._with_possible_remedies, findings))))
+        findings = [
+            self._with_loss(self._with_possible_remedies(self._if_computable(each))) for each in findings
+        ]
+        return Plan(self._name, tuple(findings))
+
+    def _if_computable(self, finding: Finding) -> Finding:
+        """Make a finding safe if a start can resolve it by a rebuild that loses nothing and repeats no effect."""
+        if (
+            finding.kind not in COMPUTED
+            or self._program.hooks.rebuilds_whole
+            or self.obstacle([finding.name])
+        ):
+            return finding
+        nodes = self._steps_of([finding.name])
+        inputs = known_manifest(self.parts, self.facts).inputs
+        reason = repeated_function(self._program, nodes)
+        for topic in sorted(inputs.keys() & topics_of(nodes)):
+            if inputs[topic].may_be_compacted:  # accepting that has hidden the loss from `obstacle`
+                reason = f"{topic!r} may have lost records"
+        if reason is not None:
+            return replace(
+                finding, problem=f"{finding.problem}. It is not computed at the start, because {reason}"
+            )
+        problem = f"{finding.problem}; the next start computes it from the input"
+        return replace(finding, problem=problem, remedies=(), is_safe=True)
+
+    def _steps_of(self, stores: Iterable[str]) -> set[Node]:
+        """Return the steps that a rebuild of some stores runs."""
+        names = {name for store in stores for name in rebuilt_together(self.parts, store)}
+        return upstream_of(self._program.topology.stores[name][1] for name in names)
 
     def obstacle(self, stores: Iterable[str]) -> Obstacle | None:
         """Return the reason why some stores cannot be rebuilt, if there is one."""
-        names = {name for store in stores for name in rebuilt_together(self.parts, store)}
-        nodes = upstream_of(self._program.topology.stores[name][1] for name in names)
-        return find_obstacle(self._program, self._cluster, self.parts, self.facts, nodes)
+        return find_obstacle(self._program, self._cluster, self.parts, self.facts, self._steps_of(stores))
 
     def misfit(self, stores: Iterable[str]) -> str | None:
         """Describe the old windows that a rebuild of some stores would keep although they do not fit, if any."""
@@ -96,8 +128,8 @@ class Deployment:
         return announce_misfit(self._program, self.parts, self.facts, names)
 
     def _with_possible_remedies(self, finding: Finding) -> Finding:
-        """Offer publishing with a rebuild that affects outputs. Replace one that would be refused by the reason."""
-        others = tuple(remedy for remedy in finding.remedies if remedy not in (REBUILD, PUBLISH))
+        """Replace a rebuild that would be refused by the reason."""
+        others = tuple(remedy for remedy in finding.remedies if remedy != REBUILD)
         if (
             others == finding.remedies
             or self.facts.recorded.swap is not None
@@ -107,11 +139,6 @@ class Deployment:
         misfit = self.misfit([finding.name])
         caveat = f". {misfit}" if misfit else ""
         if (obstacle := self.obstacle([finding.name])) is None:
-            rebuilt = rebuilt_together(self.parts, finding.name)
-            if PUBLISH not in finding.remedies and any(
-                each.store in rebuilt for each in self.parts.outputs.values()
-            ):
-                finding = replace(finding, remedies=(PUBLISH, *finding.remedies))
             return replace(finding, problem=finding.problem + caveat)
         problem = (
             f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}{caveat}"
@@ -121,46 +148,50 @@ class Deployment:
     def _with_loss(self, finding: Finding) -> Finding:
         """Add what a full reset would lose to a finding that offers one."""
         if FULL_RESET in finding.remedies and (loss := self.reset_loss()):
-            return replace(
-                finding, problem=f"{finding.problem}. Starting over has only the input that remains: {loss}"
-            )
+            return replace(finding, problem=f"{finding.problem}. A reset would lose results, because {loss}")
         return finding
 
-    def reset_loss(self) -> str | None:
-        """Describe the input that the stores include and that can no longer be read, if there is any."""
-        if recreated := [
-            each.name for each in compare(self.parts, self.facts) if each.kind is Kind.RECREATED
-        ]:
-            return f"the records of the old topic {recreated[0]!r} are gone"
-        nodes = upstream_of(self._program.topology.stores[name][1] for name in self.parts.stores)
-        obstacle = missing_input(self._program, self._cluster, self.parts, self.facts, nodes)
-        return None if obstacle is None else obstacle.reason
+    def lost_inputs(self) -> dict[str, str]:
+        """Describe each input that has lost records which the stores include."""
+        kept = [name for name in self.parts.stores if self.facts.has_changelog(name)]
+        nodes = upstream_of(self._program.topology.stores[name][1] for name in kept)
+        obstacles = missing_input(self._program, self._cluster, self.parts, self.facts, nodes)
+        findings = compare(self.parts, self.facts)
+        return {str(obstacle.topic): obstacle.reason for obstacle in obstacles} | {
+            each.name: f"the records of the old topic {each.name!r} are gone"
+            for each in findings
+            if each.kind is Kind.RECREATED
+        }
 
-    def check(self) -> None:
-        """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing."""
+    def reset_loss(self) -> str | None:
+        """Describe the loss that keeps a full reset from running, and the calls that accept it, if there is any."""
+        accepted = known_manifest(self.parts, self.facts).accepted
+        sentences = [
+            f"{reason}. To start over from the records that remain, first call app.accept({topic!r}) "
+            f"(streamlog streams accept PROGRAM {topic})"
+            for topic, reason in self.lost_inputs().items()
+            if topic not in accepted
+        ]
+        return "; ".join(sentences) or None
+
+    def check(self, allows_pending: bool) -> None:
+        """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing.
+
+        Raises:
+            PendingEdits: Stores or outputs must be computed first, and `allows_pending` is false.
+        """
         plan = self.plan()
         if not plan.can_run:
             raise refusal(self._program, plan.findings)
+        if not allows_pending and any(finding.kind in _PENDING for finding in plan.findings):
+            raise PendingEdits
         for finding in plan.findings:
-            if finding.remedies and finding.kind in _WARNINGS:
-                message = finding.problem
-                if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
-                    message = (
-                        f"it has run before without stores, or its internal topics were deleted: {message}"
-                    )
-                subject = f"{self._program.subject}, store {finding.name!r}"
-                # The store is about to run, after which it cannot take over the state of another.
-                remedy = self._program.hooks.rebuild_advice or ". ".join(replace(finding, was=None).advice)
-                pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
-            if finding.kind is Kind.OUTDATED:
-                note_outdated(self._program, self._cluster, [finding.name])
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
-                subject = self._program.subject
-                advice = self._program.hooks.reset_advice
-                pitfalls.warn(
-                    "application-offsets-restored", subject, finding.problem, count=0, remedy=advice
-                )
+                Logger("streamlog.streams").log(WARNING, "%s: %s", self._program.subject, finding.problem)
+        for topic in self.outputs.missing_events:
+            message = "%s creates its output %r, which starts with the next records"
+            Logger("streamlog.streams").log(INFO, message, self._program.subject, topic)
         warn_of_compacted_streams(self._program, self._cluster, self.facts)
         if not self.parts.has_state:
             self._history.check(sorted(self.parts.inputs))
@@ -188,6 +219,7 @@ class Deployment:
         """Store the manifest and the signatures, once the final plans are known and their topics exist."""
         self.parts = parts_of(self._program, plans)
         recorded = self.facts.recorded
+        self.outputs.record()
         if not self.parts.has_state and recorded.manifest is None:
             return
         if not self.facts.committed:  # the output may have the rows of a dropped query
@@ -210,14 +242,14 @@ class Deployment:
         # This comes second, because it takes the states to be those of the program's aggregates.
         upgraded = upgrade_forms(self._program, self._cluster, self.parts, recorded.manifest)
         manifest = replace(manifest, upgraded=upgraded)
-        self._convert_waiting_partials(manifest)
+        self.convert_waiting_partials(manifest)
         entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
         for name, store in self.parts.stores.items():
             if recorded.signatures.get(name) != store.signature:
                 entries[name] = store.signature
         write_recorded(self._cluster, self._name, entries)
 
-    def _convert_waiting_partials(self, manifest: Manifest) -> None:
+    def convert_waiting_partials(self, manifest: Manifest) -> None:
         """Tell each aggregation how to read the partials that earlier versions have left in its repartition topic."""
         for name, topic in self.parts.partial_moves.items():
             aggregates = self._program.aggregates[name]

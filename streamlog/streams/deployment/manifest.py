@@ -122,7 +122,7 @@ class Manifest(msgspec.Struct, frozen=True):
     upgraded: list[str] = []
     """The topic IDs of the changelogs whose entries are known to have none of the forms in `old_forms`."""
     accepted: list[str] = []
-    """Until the next start: the new stores that may start empty, and the inputs whose loss a full reset may ignore."""
+    """Until the next start, the stores that may lack earlier records, and the inputs whose loss a reset ignores."""
 
     @property
     def active(self) -> dict[str, StorePart]:

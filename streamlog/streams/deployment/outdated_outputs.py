@@ -1,4 +1,4 @@
-"""Track the outputs that have rows of an earlier version of a program, from an edit until they are published.
+"""Track the outputs that have rows of an earlier version of a program, because the user has chosen to keep them.
 
 Each run reads the keys of such an output, so that `tasks/stale_rows.py` deletes only rows that exist.
 """
@@ -32,8 +32,8 @@ def note_outdated(program: ProgramBuilder, cluster: Cluster, stores: Iterable[st
     nodes = {program.topology.stores[name][1] for name in stores}
     topics = [
         topic
-        for topic, sink in _table_sinks(program).items()
-        if nodes & upstream_of([sink]) and not _has_other_writer(program, cluster, sink)
+        for topic, sink in _table_sinks(program)
+        if nodes & upstream_of([sink]) and not other_writer(program, cluster, sink)
     ]
     write_recorded(cluster, program.name, {OUTDATED + topic: "true" for topic in topics})
 
@@ -58,7 +58,7 @@ def delete_stale_rows(program: ProgramBuilder, cluster: Cluster) -> None:
     sinks = _table_sinks(program)
     entries = stored_entries(cluster, program.name) if sinks else {}
     keys_by_step: dict[Node, set[bytes] | None] = {}
-    for topic, sink in sinks.items():
+    for topic, sink in sinks:
         if OUTDATED + topic in entries:
             keys = _output_keys(cluster, topic, sink)
             for step in filter(_omits_changes, _last_steps(sink)):
@@ -73,16 +73,14 @@ def delete_stale_rows(program: ProgramBuilder, cluster: Cluster) -> None:
         )
 
 
-def _table_sinks(program: ProgramBuilder) -> dict[str, Node]:
-    """Return the only sink of each output that holds a table, if a step before it can omit a deletion."""
-    found = {}
+def _table_sinks(program: ProgramBuilder) -> list[tuple[str, Node]]:
+    """Return the outputs that hold tables and their sinks, if a step before a sink can omit a deletion."""
+    found = []
     for topic in program.outputs:
         sinks = [node for node in program.topology.nodes if node.kind == "to" and node.detail == repr(topic)]
-        if len(sinks) != 1 or not any(map(_omits_changes, _last_steps(sinks[0]))):
-            continue
-        # The functions of a stream need not expect tombstones, unless the stream carries a table.
-        if program.hooks.converts_streams_to_tables or sinks[0].parents[0].is_table:
-            found[topic] = sinks[0]
+        # The sinks of a query have disjoint keys, and its streams carry tables. Other streams need not expect tombstones.
+        if program.hooks.converts_streams_to_tables or (len(sinks) == 1 and sinks[0].parents[0].is_table):
+            found += [(topic, sink) for sink in sinks if any(map(_omits_changes, _last_steps(sink)))]
     return found
 
 
@@ -95,8 +93,8 @@ def _omits_changes(step: Node) -> bool:
     return step.is_table and step.store is None and step.kind in _OMITTING
 
 
-def _has_other_writer(program: ProgramBuilder, cluster: Cluster, sink: Node) -> bool:
-    """Return whether another application writes a table to the same topic. Its rows would be taken for stale."""
+def other_writer(program: ProgramBuilder, cluster: Cluster, sink: Node) -> str | None:
+    """Return another application that writes a table to the same topic. Its rows would be taken for stale."""
     # The topics are searched first, because an application on Kafka may not be allowed to list groups.
     suffix = stores_topic("")
     names = {topic.removesuffix(suffix) for topic in cluster.topics if topic.endswith(suffix)}
@@ -106,8 +104,8 @@ def _has_other_writer(program: ProgramBuilder, cluster: Cluster, sink: Node) -> 
                 continue  # it is not an application, or has never written
             manifest = read_recorded(cluster, name).manifest
             if manifest is not None and repr(sink) in manifest.outputs:
-                return True
-    return False
+                return name
+    return None
 
 
 def _output_keys(cluster: Cluster, topic: str, sink: Node) -> set[bytes] | None:

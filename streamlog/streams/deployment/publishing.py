@@ -9,15 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
-from streamlog.client.services.internals import internal_producer
-from streamlog.client.services.record_sizes import any_size
+from streamlog.errors import TopologyChangedError
 from streamlog.record import Record
 from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.incomplete_windows import Cutoff, window_start
+from streamlog.streams.deployment.outdated_outputs import other_writer
 from streamlog.streams.deployment.parts import tables_written_by
 from streamlog.streams.deployment.rewriting import Changelog
-from streamlog.streams.deployment.survey import read_committed
+from streamlog.streams.deployment.table_outputs import holds_rows, latest_rows, records_of, send_records
 from streamlog.streams.deployment.window_events import WindowEvents
 from streamlog.streams.rows.topology import (
     Node,
@@ -44,10 +43,17 @@ class Publication:
 
     Attributes:
         sinks: The sinks that are corrected.
+        uncorrected: For each output that keeps records of the earlier version, the reason.
     """
 
-    def __init__(self, program: ProgramBuilder, stores: Collection[str], is_wanted: bool) -> None:
-        """Choose the sinks after some stores. If publishing is wanted, name those that cannot be corrected."""
+    def __init__(
+        self, program: ProgramBuilder, stores: Collection[str], is_wanted: bool, repeats_events: bool = True
+    ) -> None:
+        """Choose the sinks after some stores.
+
+        Without `repeats_events`, final results and streams of changes are left out, because their readers may expect
+        each record once.
+        """
         self._program, topology, is_whole = program, program.topology, program.hooks.rebuilds_whole
         later = reached(
             (topology.stores[name][1] for name in stores), children_of(topology.nodes).__getitem__
@@ -56,9 +62,12 @@ class Publication:
         self.sinks = [
             sink for sink in sinks if is_wanted and (is_whole or set(tables_written_by(sink)) & set(stores))
         ]
-        for sink in sinks if is_wanted else ():
-            if sink not in self.sinks:
-                self._report(sink.detail, "its records are events, which cannot be replaced")
+        self.sinks = [sink for sink in self.sinks if repeats_events or holds_rows(sink)]
+        self.uncorrected = {
+            sink.detail: "its records are events, which cannot be replaced"
+            for sink in sinks
+            if is_wanted and repeats_events and sink not in self.sinks
+        }
         self._steps = {
             sink: reached([sink], lambda node: () if node.store else node.time_parents) for sink in self.sinks
         }
@@ -72,9 +81,18 @@ class Publication:
         self._results: dict[str, dict[bytes, Record]] = {}
         self._window_events = WindowEvents()
 
-    def _report(self, output: str, reason: str) -> None:
-        message = f"it keeps records of the earlier version, because {reason}"
-        pitfalls.warn("output-not-corrected", f"{self._program.subject}, output {output}", message, count=0)
+    def check_writers(self) -> None:
+        """Raise TopologyChangedError if publishing windows would delete those of another application."""
+        program = self._program
+        for sink, steps in self._steps.items() if not program.hooks.owns_outputs else ():
+            windowed = [node.store.name for node in steps if node.store and node.store.windows]
+            if windowed and (other := other_writer(program, program.cluster, sink)):
+                raise TopologyChangedError(
+                    f"cannot correct the output {sink.detail} of {program.subject}, because that would delete the "
+                    f"windows of application {other!r}. To rebuild the store without correcting its outputs, call "
+                    f"app.reset({windowed[0]!r}, publish=False), or pass --no-publish",
+                    store=windowed[0],
+                )
 
     def opens(self) -> dict[Node, Callable[[Task], Operate]]:
         """Return replacements for the `open` of the steps that collect the results."""
@@ -93,7 +111,7 @@ class Publication:
             if not has_window_events and record.key is not None:
                 self._results.setdefault(record.topic, {})[record.key] = record
             elif not self._window_events.add(sink, record):
-                self._report(repr(record.topic), "its records do not show which row they belong to")
+                self.uncorrected[repr(record.topic)] = "its records do not show which row they belong to"
 
         def open(task: Task) -> Operate:
             write = open_sink(task)
@@ -101,13 +119,9 @@ class Publication:
             def operate(rows: Any) -> None:
                 count = len(task.sends)
                 write(rows)
-                for topic, keys, values, times, _, headers in task.sends[count:]:
-                    self.writers.setdefault(topic, set()).add(sink)
-                    timestamps = [times] * len(keys) if isinstance(times, int) else times
-                    for key, value, time, own in zip(
-                        keys, values, timestamps, headers or [()] * len(keys), strict=True
-                    ):
-                        collect(Record(topic, timestamp=time, key=key, value=value, headers=tuple(own or ())))
+                for record in records_of(task.sends[count:]):
+                    self.writers.setdefault(record.topic, set()).add(sink)
+                    collect(record)
 
             return operate
 
@@ -138,15 +152,10 @@ class Publication:
                 events, has_stale = self._window_events.corrections(cluster, topic, cutoff)
                 records += events
             if has_stale and not is_shared:
-                self._report(
-                    repr(topic), "the rows that no longer have a result cannot be deleted by their keys"
+                self.uncorrected[repr(topic)] = (
+                    "the rows that no longer have a result cannot be deleted by their keys"
                 )
-            with internal_producer(cluster, **any_size(cluster)) as producer:
-                for record in records:
-                    producer.send(
-                        topic, record.value, record.key, headers=record.headers, timestamp=record.timestamp
-                    )
-                producer.flush()
+            send_records(cluster, records)
 
     def _deletion_rule(
         self, topic: str, manifest: Manifest, stores: list[str], is_shared: bool
@@ -189,10 +198,7 @@ class Publication:
     ) -> tuple[list[Record], bool]:
         """Return the records that make a topic agree with the results, and whether it keeps keys without one."""
         results = self._results.get(topic, {})
-        written: dict[bytes | None, tuple[bytes | None, int]] = {}
-        for part in read_committed(self._program.cluster, topic, {}, ("key", "value", "timestamp")):
-            rows = zip(part.values or (), part.timestamps or (), strict=True)
-            written.update(zip(part.keys or (), rows, strict=True))
+        written = latest_rows(self._program.cluster, topic)
         records = [
             Record(topic, timestamp=timestamp, key=key)  # a later timestamp would advance readers' time
             for key, (value, timestamp) in written.items()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import TopologyChangedError
-from streamlog.streams.deployment.findings import Finding, Kind, Plan
+from streamlog.streams.deployment.findings import COMPUTED, Finding, Kind, Plan
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streamlog.streams.program import Program
 
 _OF_STORES: Final = (
-    *(Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE),
+    *(*COMPUTED, Kind.CHANGED, Kind.RENAMED, Kind.STALE),
     *(Kind.DELETED, Kind.UNFINISHED, Kind.UNDELETED),
 )
 """The kinds of findings whose name is that of a store."""

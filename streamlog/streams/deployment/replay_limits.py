@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -13,6 +13,7 @@ from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import is_remote
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
+from streamlog.streams.deployment.code_digests import is_user_function
 from streamlog.streams.deployment.comparison import Facts, known_manifest
 from streamlog.streams.deployment.publishing import result_keys
 from streamlog.streams.deployment.survey import count_records, read_committed
@@ -44,7 +45,7 @@ class Obstacle(NamedTuple):
     def advice(self) -> str:
         if self.topic is None:
             return (
-                "Give the store another name, which starts it empty if its steps were edited, "
+                "Give the store another name and accept that it starts empty, "
                 "or start over with app.reset(), from the input that remains"
             )
         return (
@@ -74,13 +75,23 @@ def find_obstacle(
         changes_state = node.kind == EVERY and not nodes.isdisjoint(node.parents)
         if changes_state or (node in nodes and (node.kind in (EVERY, CLOCK) or node.idle_ms)):
             return Obstacle(f"the effects of {node!r} cannot be repeated")
-    return missing_input(program, cluster, parts, facts, nodes)
+    return next(missing_input(program, cluster, parts, facts, nodes), None)
+
+
+def repeated_function(program: ProgramBuilder, nodes: set[Node]) -> str | None:
+    """Describe a function of the user that a rebuild with some steps would call again, if there is one."""
+    for node in (node for node in program.topology.nodes if node in nodes and node.kind != "peek"):
+        if any(map(is_user_function, node.functions)):
+            return f"the function in {node!r:.100} would run again"
+        if node.kind in ("join", "left_join") and len(node.parents) == 1:
+            return f"{node!r:.100} would see the current rows of its global table"
+    return "on_error could be called again" if callable(program.options.on_error) else None
 
 
 def missing_input(
     program: ProgramBuilder, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
-) -> Obstacle | None:
-    """Return the first input of some steps that has lost records which they have processed."""
+) -> Iterator[Obstacle]:
+    """Yield the inputs of some steps that have lost records which they have processed."""
     inputs = known_manifest(parts, facts).inputs
     for source in (node for node in program.topology.nodes if node in nodes and node.topic is not None):
         topic = str(source.topic)
@@ -88,22 +99,22 @@ def missing_input(
         firsts = facts.topics[topic].first_offsets
         if known is None or (known.is_complete and not facts.offsets_of((topic,))):
             continue
-        if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
-            return Obstacle(f"it has results from records that {topic!r} no longer has", topic)
-        if deleted := sum(
+        deleted = sum(
             max(0, first - known.first_offsets.get(number, 0)) for number, first in enumerate(firsts)
-        ):
-            return Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
+        )
         needs_history = (
             _query_needs_history(program, source, nodes)
             if program.hooks.converts_streams_to_tables
             else _needs_history(source, nodes, parts)
         )
-        if needs_history and not known.may_be_compacted and _has_holes(cluster, topic):
-            return Obstacle(
+        if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
+            yield Obstacle(f"it has results from records that {topic!r} no longer has", topic)
+        elif deleted:
+            yield Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
+        elif needs_history and not known.may_be_compacted and _has_holes(cluster, topic):
+            yield Obstacle(
                 f"compaction may have removed records of {topic!r} that it was computed from", topic
             )
-    return None
 
 
 def warn_of_compacted_streams(program: ProgramBuilder, cluster: Cluster, facts: Facts) -> None:

@@ -54,7 +54,7 @@ def publish_flow(program: RunnableProgram, plans: list[Subtopology]) -> None:
 
 
 def publish_error(program: RunnableProgram, error: str | None) -> None:
-    """Store why an application refuses to run or keeps retrying. Its next start clears this."""
+    """Store why an application refuses to run, has failed or keeps retrying. Its next start clears this."""
     if program.hooks.publishes_errors:
         publish(
             program.cluster,

@@ -18,8 +18,10 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.errors.redacting import describe_error
 from streamlog.runtime.hooks.signals import stopped_by_signals
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
+from streamlog.streams.running.flow import publish_error
 from streamlog.streams.running.run_state import close_engine, open_engine
 
 if TYPE_CHECKING:
@@ -63,6 +65,10 @@ def run(program: RunnableProgram, stop_at_end: bool) -> Callable[[], None]:
         try:
             with stopped_by_signals(engine) as raise_signal:
                 _run_to_end(engine) if stop_at_end else _run_until_stopped(engine)
+        except Exception as error:
+            if program.run.last_engine is engine:  # the caller of a rebuild gets its errors
+                publish_error(program, describe_error(error))
+            raise
         finally:
             close_engine(program)
     active.check_not_interrupted()

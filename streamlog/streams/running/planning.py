@@ -50,5 +50,5 @@ def checked_deployment(program: RunnableProgram, cluster: Cluster) -> Deployment
     """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
     keep_state(program, cluster)
     deployment = deployment_of(program, cluster, plan_topology(program, cluster))
-    deployment.check()
+    deployment.check(allows_pending=program.run.applies_edits or program.is_running)
     return deployment

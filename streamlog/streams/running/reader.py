@@ -143,7 +143,10 @@ class InputReader:
     def offset(self, tp: TopicPartition) -> int:
         """Return the offset at which to resume once the records that have been taken are committed."""
         first = self.buffers[tp].first_offset
-        return self.consumer.position(tp) if first is None else first
+        offset = self.consumer.position(tp) if first is None else first
+        if self._until is None or tp.topic in self._timing.moves:
+            return offset
+        return min(offset, self._until.get(tp, 0))  # later records were polled, but dropped
 
     def end_offsets(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
         """Return where partitions end.

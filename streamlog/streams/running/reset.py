@@ -1,9 +1,9 @@
 """Resets a whole application, or rebuilds stores after the program has changed.
 
     app.reset()          deletes offsets, state and repartition topics; the next run reads from the beginning
-    app.reset("store")   runs the steps that lead to the store again, under another application name and
-                         without output, up to the application's committed offsets
-    publish=True         also corrects the outputs that hold the rebuilt tables; see `deployment/publishing.py`
+    app.reset("store")   runs the steps that lead to the store again, under another application name, up to
+                         the application's committed offsets
+    publish=False        leaves the outputs that hold the rebuilt tables alone; see `deployment/publishing.py`
     include_late=True    also counts the records that were late; see `deployment/backfills.py`
 
 A rebuild includes every store that must agree with the named one: those after it, and the tables whose changes
@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.errors import (
     ConfigError,
     GroupIdNotFoundError,
@@ -28,6 +27,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
+from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
@@ -40,7 +40,6 @@ from streamlog.streams.deployment.manifest import (
     GROWN,
     POSITION,
     Manifest,
-    Offsets,
     Swap,
     read_evictions,
     read_recorded,
@@ -57,7 +56,6 @@ from streamlog.streams.deployment.upgrade import evicted_starts, time_shift_ms
 from streamlog.streams.rows.topology import (
     Node,
     Operate,
-    RepartitionNode,
     changelog_topic,
     children_of,
     handed_on,
@@ -82,6 +80,7 @@ from streamlog.streams.running.replay import (
 )
 from streamlog.streams.running.run_state import RunState, open_engine
 from streamlog.streams.running.topics import make_computed_outputs
+from streamlog.streams.running.waiting_records import process_waiting, waiting_ends
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
@@ -115,14 +114,12 @@ def check_include_late(store: str | None, include_late: object) -> None:
         raise ConfigError(message, option="include_late", value=include_late, allowed="only with a store")
 
 
-def warn_of_loss(program: RunnableProgram) -> None:
-    """Warn if a full reset is about to delete results that cannot be computed again."""
+def check_no_loss(program: RunnableProgram) -> None:
+    """Raise TopologyChangedError if a full reset would delete results that cannot be computed again."""
     check_stopped(program, "reset it")
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
         if loss := deployment_of(program, program.cluster).reset_loss():
-            pitfalls.warn(
-                "reset-loses-results", program.subject, f"its new results will be incomplete: {loss}", count=0
-            )
+            raise TopologyChangedError(f"a reset of {program.subject} would lose results, because {loss}")
 
 
 def reset(
@@ -139,8 +136,7 @@ def reset(
         finish_swap(cluster, program.name, swap)
         signature = meanings_of(program).get(store)
         if (
-            not publish
-            and include_late is None
+            include_late is None
             and store in swap.sources
             and signature in (None, swap.manifest.stores[store].signature)
         ):
@@ -225,6 +221,7 @@ def rebuild(
     publish: bool = False,
     is_alone: bool = False,
     include_late: bool | None = None,
+    is_automatic: bool = False,
 ) -> bool:
     """Rebuild stores of an application that is not running. Return False if old windows were left alone.
 
@@ -232,27 +229,31 @@ def rebuild(
         publish: Whether to correct the outputs. A SQL query has only one, and needs no store for this.
         is_alone: Whether the stores after the named ones are known to stay right.
         include_late: Whether to count all late records or none. By default, those of earlier backfills count.
+        is_automatic: Whether a start has asked for it instead of the user.
     """
     cluster = program.cluster
     subject = f"store {stores[0]!r}" if stores else program.subject
     deployment = _prepare_rebuild(program, cluster)
     parts = deployment.parts
+    names, joined = _rebuilt_with_new_inputs(program, deployment, stores)
+    names = sorted(stores) if is_alone else names
+    lasts = [program.topology.stores[name][1] for name in names]
+    publication = Publication(program, names, publish, repeats_events=not is_automatic)
+    publication.check_writers()
+    sinks = publication.sinks
+    _check_input(program, deployment, subject, stores, [*lasts, *sinks])
+    if process_waiting(program, deployment, lasts, sinks):
+        deployment = deployment_of(program, cluster)
     facts = deployment.facts
     committed = facts.committed
     manifest = known_manifest(parts, facts)
-    names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, stores)
-    names = sorted(stores) if is_alone else names
     ends = end_offsets(cluster, joined)
-    lasts = [program.topology.stores[name][1] for name in names]
-    publication = Publication(program, names, publish)
-    sinks = publication.sinks
     changes = rebuild_changes(parts, facts)
-    _check_input(program, deployment, subject, stores, [*lasts, *sinks])
     copartitioning = Copartitioning(program, cluster)  # first, because it can add steps
     part = PartialTopology(program, cluster, [*lasts, *sinks])
     again = _replaying(program, part)
     copartitioning.share_with(again.name)
-    skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
+    skipped = waiting_ends(program, part.nodes, committed)  # the new state includes those records
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     graces = _continued_graces(deployment, names, publishes=bool(sinks))
@@ -277,6 +278,7 @@ def rebuild(
         note_outdated(program, cluster, names)
     publication.write(manifest, cutoffs)
     note_published(program, () if cutoffs else publication.writers)
+    deployment.outputs.record_rebuilt(names, sinks)
     manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
     offsets = corrected_times(program, again)
     times = {
@@ -287,13 +289,24 @@ def rebuild(
         for name, cutoff in cutoffs.items():
             keep_old_windows(program, name, changes.get(name), cutoff, sources[name], times[name])
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
-        swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
+        swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress, is_automatic)
         evictions = _evictions(program, names, engine, cutoffs, changes)
         swap_changelogs(cluster, program.name, swap)
         write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
+    _report(program, names, publication)
     return not cutoffs
+
+
+def _report(program: RunnableProgram, stores: list[str], publication: Publication) -> None:
+    """Log the outcome of a rebuild, as a warning if an output keeps records that no longer agree with it."""
+    kept = [
+        f"The output {output} keeps records of the earlier version, because {reason}"
+        for output, reason in publication.uncorrected.items()
+    ]
+    done = f"{program.subject} has rebuilt {', '.join(map(repr, stores)) or 'its output'}"
+    Logger("streamlog.streams").log(WARNING if kept else INFO, "%s", ". ".join([done, *kept]))
 
 
 def _continued_graces(
@@ -431,7 +444,7 @@ def _check_lookups(program: RunnableProgram, engine: Engine, manifest: Manifest,
 
 
 def _rebuilt_with_new_inputs(
-    program: RunnableProgram, deployment: Deployment, manifest: Manifest, first_names: Iterable[str]
+    program: RunnableProgram, deployment: Deployment, first_names: Iterable[str]
 ) -> tuple[list[str], set[str]]:
     """Return the stores to rebuild, and the new inputs that they join with records that were read before.
 
@@ -439,7 +452,8 @@ def _rebuilt_with_new_inputs(
     """
     parts = deployment.parts
     stores = program.topology.stores
-    new = parts.inputs - manifest.inputs.keys() if deployment.facts.committed else set()
+    known = known_manifest(parts, deployment.facts).inputs
+    new = parts.inputs - known.keys() if deployment.facts.committed else set()
     names = set(first_names)
     while True:
         names = {name for first in names for name in rebuilt_together(parts, first)}
@@ -494,45 +508,6 @@ def _keeping_longer(program: RunnableProgram, extra_ms: Mapping[str, int]) -> It
     finally:
         for windows, ms in extended.items():
             windows.keep_ms -= ms
-
-
-def _pending_repartitioned(
-    program: RunnableProgram,
-    cluster: Cluster,
-    part: PartialTopology,
-    lasts: list[Node],
-    committed: Mapping[TopicPartition, int],
-) -> Offsets:
-    """Return the end offsets of unprocessed records in the repartition topics before a store.
-
-    The recomputed store includes those records, so the application must skip them. Raise IllegalStateError if
-    other steps still need them.
-    """
-    children = children_of(program.topology.nodes).__getitem__
-    passed: Offsets = {}
-    for move in part.nodes:
-        topic = repartition_topic(program.name, move.name) if isinstance(move, RepartitionNode) else ""
-        if topic not in cluster.topics:
-            continue
-        waiting = {
-            partition.number: partition.high_watermark
-            for partition in cluster.topic(topic)
-            if partition.high_watermark > committed.get(TopicPartition(topic, partition.number), 0)
-        }
-        # A sink after a rebuilt store only loses updates. Any other step would lose the records.
-        later = reached([move], children)
-        others = later - set(part.nodes) - reached(lasts, children)
-        others |= {node for node in later if node.store and node in part.nodes} - set(lasts)
-        others = {node for node in others if node.store is None or node.store.source_topic is None}
-        if waiting and others and count_records(cluster, topic, committed):
-            raise IllegalStateError(
-                f"{next(node for node in program.topology.nodes if node in others)!r} also needs the unprocessed "
-                f"records in {topic!r}; run the previous version once with stop_at_end=True, and then reset the "
-                "store"
-            )
-        if waiting:
-            passed[topic] = waiting
-    return passed
 
 
 def _delete(

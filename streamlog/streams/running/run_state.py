@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from msgspec import Struct
 
 from streamlog.client.services.internals import backend_of
-from streamlog.errors import IllegalStateError, TopologyChangedError
+from streamlog.errors import IllegalStateError, StreamProcessingError, TopologyChangedError
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class RunState(Struct):
         disks: The files of `last_engine`'s stores.
         profile: The measurements of the current or most recent run.
         is_started: Whether a run has begun or may be about to. A store that has no changelog yet is empty then.
+        applies_edits: Whether the engine is being created by `pending_edits.start_edited`.
         failure: The exception that ended the most recent run, if that ran in the background.
     """
 
@@ -47,6 +49,7 @@ class RunState(Struct):
     disks: Disks | None = None
     profile: Profile | None = None
     is_started: bool = False
+    applies_edits: bool = False
     failure: BaseException | None = None
 
     def note_logs(self, cluster: Cluster, topics: Iterable[str]) -> None:
@@ -79,7 +82,7 @@ def open_engine(program: RunnableProgram) -> Engine:
         return program.run.engine
     try:
         engine = create_engine(program, program.cluster)
-    except TopologyChangedError as error:
+    except (TopologyChangedError, StreamProcessingError) as error:
         publish_error(program, str(error))
         raise
     try:
@@ -92,6 +95,7 @@ def open_engine(program: RunnableProgram) -> Engine:
 
 def create_engine(program: RunnableProgram, cluster: Cluster) -> Engine:
     """Create an engine on the given cluster, and make it the application's engine."""
+    from streamlog.streams.deployment.lifecycle import PendingEdits
     from streamlog.streams.running.engine import Engine
 
     if try_claim(program, cluster) is not program:
@@ -99,7 +103,13 @@ def create_engine(program: RunnableProgram, cluster: Cluster) -> Engine:
     run = program.run
     run.last_engine = None  # a new engine takes over the file of the previous one's stores
     try:
-        engine = run.engine = Engine(program, cluster)
+        engine = None
+        with suppress(PendingEdits):
+            engine = Engine(program, cluster)
+        if engine is None:
+            assert program.start_edited is not None
+            engine = program.start_edited(program, cluster)
+        run.engine = engine
     except BaseException:
         give_back(program, cluster)
         raise

@@ -12,13 +12,14 @@ from streamlog.streams.running.run_state import RunState
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from typing_extensions import Self
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.hooks import Hooks
     from streamlog.streams.program import Options
+    from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.main_loop import ThreadedRun
 
 
@@ -28,6 +29,8 @@ class RunnableProgram(ProgramBuilder):
     def __init__(self, name: str, cluster: Cluster | str | None, options: Options, hooks: Hooks) -> None:
         super().__init__(name, cluster, options, hooks)
         self.run = RunState()
+        self.start_edited: Callable[[RunnableProgram, Cluster], Engine] | None = None
+        """Creates the engine after `PendingEdits`. `Streams` sets it, because a rebuild depends on this class."""
 
     @property
     def is_running(self) -> bool:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import describe_output, store_output_types
 from streamlog.client.services.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.errors import TopologyChangedError
@@ -131,14 +130,6 @@ def make_topics(program: RunnableProgram, cluster: Cluster, plans: list[Subtopol
             ", ".join(map(repr, topics.unreadable_inputs)),
         )
     for topic, (count, config) in missing.items():
-        # Outputs without a description are for dead letters and late records, which a reset should not repeat.
-        if topic in program.output_descriptions and any(
-            cluster.consumer_group(program.name).offsets().values()
-        ):
-            message = "this missing output is created, and lacks the results of earlier runs"
-            subject = f"{program.subject}, topic {topic!r}"
-            remedy = program.hooks.reset_advice
-            pitfalls.warn("output-topic-missing", subject, message, count=0, remedy=remedy)
         topics.create(
             topic, count, topics.for_letters(config) if topic == program.options.dead_letters else config
         )

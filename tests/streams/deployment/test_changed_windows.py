@@ -121,8 +121,9 @@ def test_keys_are_deleted_after_the_renamed_store_has_run(cluster, names):
     send(cluster, "out", [("from another program", 1)])
     for name in names:
         app = totals(cluster, name, 3 if name == "new" else 2)
+        if any(finding.kind == "store added" for finding in app.plan().findings):
+            app.accept(name)
         send(cluster, "sales", [("a", {"n": 5}), ("b", {"n": 2})]), app.run(stop_at_end=True)
-    assert "app.reset('new', publish=True)" in warned()["store-starts-empty"]
     publish(app)
     assert latest(cluster, "out") == {"a": 5 * len(names), "from another program": 1}
     # The old store's keys are no longer the application's to delete.
@@ -136,7 +137,7 @@ def test_keys_are_deleted_after_the_renamed_store_has_run(cluster, names):
 def test_windows_change_over_after_the_renamed_store_has_run(cluster, expired_days, expected):
     shop(cluster, tumbling("1w"), "old").run(stop_at_end=True)
     app = shop(cluster, tumbling("1d"), "new")
-    app.run(stop_at_end=True)
+    app.accept("new"), app.run(stop_at_end=True)
     if expired_days:
         expire(cluster, "sales", MONDAY + expired_days * DAY + HOUR)
         with pytest.raises(TopologyChangedError, match="count records twice"):
@@ -144,11 +145,3 @@ def test_windows_change_over_after_the_renamed_store_has_run(cluster, expired_da
         app.accept("sales")
     publish(app)
     assert counts(cluster) == expected
-
-
-def test_taking_over_state_is_advised_only_while_it_is_possible(cluster):
-    totals(cluster, "old", 0).run(stop_at_end=True)
-    app = totals(cluster, "new", 2)
-    assert "was='old'" in str(app.plan())
-    app.run(stop_at_end=True)
-    assert "was=" not in warned()["store-starts-empty"]

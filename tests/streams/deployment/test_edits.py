@@ -99,10 +99,12 @@ def test_generated_edits_match_plain_python(cluster, window, seed):
         seen = {name: seen.get(name, []) for name in names}
         offered = [remedy for finding in app.plan().findings for remedy in finding.remedies]
         remedy = generator.choice([*offered, *[None] * app.plan().can_run])
+        is_computed = any(finding.kind == "aggregate added" for finding in app.plan().findings)
         if remedy == "accept":
             app.accept(store)
-        elif remedy is not None:
-            app.reset(store, publish=True)
+        elif remedy is not None or is_computed:
+            if remedy is not None:
+                app.reset(store)
             seen = {name: [row for row in rows if row["x"] >= least] for name in names}
         new = send(cluster, orders(generator, len(rows)))
         rows += new
@@ -121,7 +123,10 @@ def test_partials_that_wait_in_the_repartition_topic_are_converted(cluster):
     rows = []
     for names in (["n", "total"], ["total", "high", "n"]):
         rows += send(cluster, orders(random.Random(1), len(rows)))
-        with opened(sales(cluster, names).program) as engine:
+        app = sales(cluster, names)
+        if "high" in names:
+            app.accept("sales")
+        with opened(app.program) as engine:
             while not engine.step(0.01) or cluster.consumer_group("shop").offsets().keys().isdisjoint(
                 part.topic_partition for part in cluster.topic("orders")
             ):
@@ -129,7 +134,8 @@ def test_partials_that_wait_in_the_repartition_topic_are_converted(cluster):
     committed = cluster.consumer_group("shop").offsets()
     move = cluster.topic("shop-sales-repartition")
     assert any(part.high_watermark > committed.get(part.topic_partition, 0) + 1 for part in move)
-    sales(cluster, ["mean", "n", "total"]).run(stop_at_end=True)
+    app = sales(cluster, ["mean", "n", "total"])
+    app.accept("sales"), app.run(stop_at_end=True)
     results = latest(cluster, "sales").values()
     assert sum(row["n"] for row in results) == len(rows)
     assert sum(row["total"] for row in results) == sum(row["x"] for row in rows)
@@ -146,7 +152,7 @@ def test_processes_that_start_together_upgrade_once(cluster):
     assert [sum(row[name] for row in results) for name in ("n", "total")] == [24, sum(r["x"] for r in rows)]
 
 
-def test_aggregates_of_a_table_can_be_reordered_but_a_new_one_needs_a_rebuild(cluster):
+def test_aggregates_of_a_table_can_be_reordered_and_added(cluster):
     def version(*names):
         app = Streams(cluster, "shop")
         groups = app.table("orders", value="json").group_by(col.city)
@@ -156,9 +162,6 @@ def test_aggregates_of_a_table_can_be_reordered_but_a_new_one_needs_a_rebuild(cl
     generator = random.Random(3)
     for names in (("n", "high", "xs"), ("xs", "high"), ("high", "total", "xs")):
         app = version(*names)
-        if "total" in names:
-            assert [finding.remedies for finding in app.plan().findings] == [("rebuild",)]
-            app.reset("sales")
         rows = send(cluster, orders(generator, 0))
         app.run(stop_at_end=True)
         assert app.store("sales")["a"] == {name: AGGREGATES[name][1](rows[::3]) for name in names}
@@ -173,22 +176,12 @@ def test_a_renamed_store_keeps_its_state_also_in_a_rollback(cluster, store, capl
     assert not warned(caplog)
 
 
-def test_new_stores_and_aggregates_warn_once(cluster, caplog):
-    send(cluster, orders(random.Random(5), 0))
-    sales(cluster, ["n"]).run(stop_at_end=True)
-    app = sales(cluster, ["n", "total"])
-    app.stream("orders", value="json").group_by_key().count("more")
-    assert "total=sum_(col.x) is new, and starts empty" in str(app.plan())
-    app.run(stop_at_end=True)
-    assert warned(caplog) == ["aggregate-starts-empty", "store-starts-empty"] and not app.plan().findings
-
-
 @pytest.mark.parametrize("windows", [tumbling("2h"), hopping("1h", advance="30m"), session("1h"), None])
 def test_other_windows_cannot_be_accepted(cluster, windows):
     send(cluster, orders(random.Random(6), 0))
     sales(cluster, ["n"], tumbling("1h")).run(stop_at_end=True)
     app = sales(cluster, ["n"], windows)
-    assert [finding.remedies for finding in app.plan().findings] == [("publish", "rebuild")]
+    assert [finding.remedies for finding in app.plan().findings] == [("rebuild",)]
     with pytest.raises(ConfigError, match="cannot be accepted"):
         app.accept("sales")
 
@@ -223,20 +216,6 @@ def test_changed_grace_periods_emit_each_final_result_once(cluster, kind, is_mov
         app.run(stop_at_end=True)
     written = Counter(record.key for record in read_records(cluster, "results"))
     assert set(written.values()) == {1} and len(written) == 8 * 22
-
-
-def test_published_rebuild_corrects_an_edited_table_filter(cluster, caplog):
-    def version(least):
-        app = Streams(cluster, "shop")
-        app.table("orders", key="str", value="json").filter(col.x >= least).to("large")
-        return app
-
-    send(cluster, [{"id": n, "x": n} for n in range(10)])
-    for least, expected in ((5, "56789"), (8, "89"), (3, "3456789")):
-        version(least).run(stop_at_end=True)
-        version(least).reset("orders", publish=True)
-        assert "".join(sorted(latest(cluster, "large"))) == expected
-    assert warned(caplog) == ["output-keeps-old-rows"]
 
 
 PROGRAM = """

@@ -1,12 +1,13 @@
 """The life of a random application: after every event it is right, or it refuses and its advice makes it right.
 
 The model knows nothing about manifests. A store must equal a plain Python function of all records that were ever
-written, except those from before the store was added and those whose loss the user has accepted.
+written, except those whose loss the user has accepted.
 """
 
 import json
 import os
 import random
+import re
 from collections import Counter
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
@@ -15,7 +16,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col
-from streamlog.errors import GroupIdNotFoundError, IllegalStateError, TopologyChangedError
+from streamlog.errors import GroupIdNotFoundError, TopologyChangedError
 from streamlog.streams import sum_
 from streamlog.streams.deployment import changelog_swap
 from streamlog.streams.running.engine import Engine
@@ -244,7 +245,7 @@ class Life:
 
     def note_read(self, version, numbers):
         for store in version.stream_stores:
-            self.excluded.setdefault(store, self.clicks.keys() - self.unread)
+            self.excluded.setdefault(store, self.deleted - self.unread)
         self.unread -= numbers
         self.copies.update(numbers)
         self.moved.update(numbers if version.moved is not None else ())
@@ -258,6 +259,9 @@ class Life:
             self.deploy(self.previous)
         elif can_accept and self.random.random() < 0.6:
             self.accept_loss(app, finding.name)
+        elif finding.kind == "store added" and self.random.random() < 0.5:
+            app.accept(finding.name)
+            self.excluded[finding.name] = self.clicks.keys() - self.unread
         elif "rebuild" in finding.remedies or (
             finding.remedies == ("accept",) and "To rebuild it" in finding.problem
         ):
@@ -276,10 +280,6 @@ class Life:
     def rebuild(self, app, store):
         try:
             app.reset(store)
-        except IllegalStateError as error:
-            assert "run the previous version" in str(error)
-            self.deploy(self.previous)
-            return
         except TopologyChangedError as error:
             self.story.append(f"  {error}")
             if "app.accept('clicks')" in str(error):
@@ -301,7 +301,12 @@ class Life:
         self.story.append("  reset")
         if self.previous.moved is not None:  # what waits is lost, and is written again if it still exists
             self.moved = self.ids("moved")
-        app.reset()
+        while True:
+            try:
+                app.reset()
+                break
+            except TopologyChangedError as error:
+                app.accept(re.search(r"app.accept\('(.*?)'", str(error))[1])
         self.given_up, self.excluded = self.deleted, {}
         self.unread = self.clicks.keys() - self.given_up
 

@@ -88,16 +88,6 @@ def delete_clicks(cluster):
 # -- edits ---------------------------------------------------------------------------------------------------
 
 
-def test_store_added_over_a_stream_starts_with_the_next_records(cluster):
-    send(cluster)
-    run(cluster, copying)
-    assert [(found.kind, found.is_safe) for found in built(cluster, counting).plan().findings] == [
-        ("store added", True)
-    ]
-    send(cluster)
-    assert rows(run(cluster, counting), "n") == each(1)
-
-
 @pytest.mark.parametrize(("remedy", "total"), [("reset", 4), ("accept", 2)])
 def test_store_that_returns_after_a_rollback_is_stale(cluster, remedy, total):
     for build in (counting, copying, copying):
@@ -155,11 +145,8 @@ def test_aggregation_added_over_a_table_needs_its_rows(cluster):
 
     send(cluster, "users")
     run(cluster, lambda app, clicks: app.table("users", key="str", value="json"))
-    app, kinds = refused(cluster, by_page)
-    assert kinds == ["store added over a table"]
     with pytest.raises(ConfigError, match="cannot be accepted"):
-        app.accept("n")
-    app.reset("n")
+        built(cluster, by_page).accept("n")
     send(cluster, "users", page="/cart")
     assert rows(run(cluster, by_page), "n") == {"/cart": 6}
 
@@ -292,7 +279,7 @@ def test_recreated_table_topic_needs_a_reset(cluster):
     send(cluster, "users", page="/cart")
     app, kinds = refused(cluster, by_page)
     assert kinds == ["topic recreated"]
-    app.reset()
+    app.accept("users"), app.reset()
     assert rows(run(cluster, by_page), "n") == {"/cart": 6}
 
 
@@ -337,7 +324,7 @@ def test_rebuild_includes_later_stores_and_repeats_no_side_effects(cluster):
     run(cluster, build(streamlog.count()))
     written = len(read_records(cluster, "out"))
     app, _ = refused(cluster, build(sum_(col.n)))
-    app.reset("n")
+    app.reset("n", publish=False)
     app.run(stop_at_end=True)
     assert (rows(app, "n"), rows(app, "histogram")) == (each(2), {"2": 6})
     assert (len(seen), len(read_records(cluster, "out"))) == (6, written)
@@ -525,15 +512,6 @@ def test_join_after_a_repartitioning_keeps_its_state_when_both_inputs_grow(clust
     assert rows(run(cluster, build), "n") == each(10)
 
 
-def test_deleted_output_is_created_again_with_a_warning(cluster, caplog):
-    send(cluster)
-    run(cluster, copying)
-    assert "missing output" not in caplog.text
-    cluster.delete_topic("out")
-    run(cluster, copying)
-    assert "topic 'out': this missing output is created" in caplog.text
-
-
 def test_query_that_copies_a_grown_table_has_the_latest_rows(cluster):
     cluster.sql("CREATE TABLE t (id STRING PRIMARY KEY, n INT) WITH (partitions=2)")
     for n in (1, 2):
@@ -640,13 +618,12 @@ def test_partitions_added_to_the_internal_topics_are_refused(cluster):
     assert refused(cluster, build)[1] == ["partitions added"]
 
 
-def test_loss_of_all_internal_topics_is_logged(cluster, caplog):
+def test_lost_internal_topics_are_computed_again(cluster):
     send(cluster)
     run(cluster, counting)
     for topic in ("app-n-changelog", "app-stores"):
         cluster.delete_topic(topic)
-    run(cluster, counting)
-    assert "its internal topics were deleted" in caplog.text
+    assert rows(run(cluster, counting), "n") == each(1)
 
 
 def test_replacement_with_other_constants_of_an_aggregate_is_rejected(cluster):

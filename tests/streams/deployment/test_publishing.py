@@ -74,10 +74,10 @@ def test_query_leaves_them_alone_too(cluster, semantics):
     ]
 
 
-def test_named_windows_that_cannot_be_deleted_are_reported(cluster):
+def test_named_windows_that_cannot_be_deleted_are_reported(cluster, caplog):
     meter(cluster, 100)[0].run(stop_at_end=True)
     meter(cluster, 1000)[0].reset("sums", publish=True)
-    assert latest(cluster, "keyed") == {} and "output 'named'" in warned()["output-not-corrected"]
+    assert latest(cluster, "keyed") == {} and "The output 'named' keeps records" in caplog.text
 
 
 def test_query_without_state_is_not_reported_as_rebuilt(cluster):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import datetime, timezone
 
-from streamlog import col, count, sum_, tumbling
+from streamlog import col, sum_, tumbling
 from streamlog.connectors import resend
 from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
@@ -37,9 +37,16 @@ def rebuild(shop, app, message):
     shop.call(message, CALL, app=app, store="totals")
 
 
+def reset(shop, app):
+    """Reset an application. If input has been deleted, follow the refusal first."""
+    if shop.remaining != shop.sales:
+        shop.call(shop.error(app.reset), CALL, app=app)
+    app.reset()
+
+
 def start_over(shop, *builds, **options):
     """Run a corrected program on the same input, and return its output."""
-    shop.app(*builds, **options).reset()
+    reset(shop, shop.app(*builds, **options))
     shop.cluster.delete_topic("out")
     shop.run(*builds, **options)
     return latest(shop.cluster, "out")
@@ -191,20 +198,7 @@ def two_event_times(shop):
 # -- rebuilds and resets -------------------------------------------------------------------------------------
 
 
-@follows("[aggregate-starts-empty]", expires=True)
-def aggregate_added(shop):
-    def build(**more):
-        return lambda app, sales: sales.group_by_key().aggregate("totals", rows=count(), **more).to("out")
-
-    shop.run(build())
-    app = shop.run(build(n=sum_(col.n)))
-    shop.age(), rebuild(shop, app, shop.warning("aggregate-starts-empty"))
-    shop.check(
-        app, {key: {"rows": len(shop.remaining) // 4, "n": n} for key, n in totals(shop.remaining).items()}
-    )
-
-
-@follows("[windows-not-rebuilt]", "[reset-loses-results]", "To rebuild it from the remaining records")
+@follows("[windows-not-rebuilt]", "To rebuild it from the remaining records")
 def input_expired(shop):
     shop.sell()
     app = shop.run(windowed())
@@ -214,13 +208,11 @@ def input_expired(shop):
     assert latest(shop.cluster, "out") == hourly(shop.sales)
     shop.delete_before(START + 2 * HOUR)
     assert start_over(shop, windowed()) == hourly(shop.remaining)
-    for name in ("windows-not-rebuilt", "reset-loses-results"):
-        shop.cluster.topic("sales").alter_config(retention_ms=HOUR)
-        shop.call(
-            shop.warning(name), "`(alter_config.*?)`", alter_config=shop.cluster.topic("sales").alter_config
-        )
+    shop.cluster.topic("sales").alter_config(retention_ms=HOUR)
+    message = shop.warning("windows-not-rebuilt")
+    shop.call(message, "`(alter_config.*?)`", alter_config=shop.cluster.topic("sales").alter_config)
     shop.cluster.clean()
-    assert start_over(shop, windowed()) == hourly(shop.remaining)
+    app.reset(), shop.check(app, hourly(shop.remaining))
 
 
 @follows("To keep old and new results apart")
@@ -239,23 +231,11 @@ def window_changed(shop):
     assert latest(shop.cluster, "out") == hourly(shop.sales)
 
 
-@follows("[reset-loses-results]")
-def loss_accepted_in_advance(shop):
+@follows("To start over from the records that remain")
+def loss_accepted(shop):
     app = shop.run(summing)
-    shop.sell(), shop.delete_before(START + HOUR), app.reset(), app.run(stop_at_end=True)
-    shop.delete_before(START + 2 * HOUR)
-    shop.call(shop.warning("reset-loses-results"), CALL, app=app, topic="sales"), app.reset()
+    shop.sell(), shop.delete_before(START + HOUR), reset(shop, app)
     shop.check(app, totals(shop.remaining))
-    assert not warned()
-
-
-@follows()
-def loss_of_unread_input_accepted_in_advance(shop):
-    app = shop.run(summing)
-    shop.sell(), shop.sell(), shop.delete_before(START + 3 * HOUR)
-    app.accept("sales"), app.accept("sales"), app.reset()
-    shop.check(app, totals(shop.remaining))
-    assert not warned()
 
 
 @follows()
@@ -291,8 +271,8 @@ def repartition_topic_was_shared(shop, way):
         assert app.store(store) == latest(shop.cluster, store) == expected
 
 
-@follows(ways="publish rebuild")
-def deletion_compacted_unread(shop, way):
+@follows()
+def deletion_compacted_unread(shop):
     def build(app, _):
         app.table("shops", key="str", value="json").group_by(col.id).count("totals").to("out")
 
@@ -303,10 +283,10 @@ def deletion_compacted_unread(shop, way):
         send(shop.cluster, "shops", [(key, {"id": key}) for key in "bde"]), shop.cluster.clean()
     assert [finding.kind for finding in app.plan().findings] == [Kind.UNDELETED]
     message = shop.error(app.run, stop_at_end=True)
-    shop.call(message, CALL if way == "publish" else f"its inputs: ({CALL})", app=app)
+    shop.call(message, CALL, app=app)
     app.run(stop_at_end=True)
     assert app.store("totals") == dict.fromkeys("bde", 1)
-    assert latest(shop.cluster, "out") == dict.fromkeys("bde" if way == "publish" else KEYS, 1)
+    assert latest(shop.cluster, "out") == dict.fromkeys("bde", 1)
 
 
 def numbering(factor, store="totals"):
@@ -317,23 +297,11 @@ def numbering(factor, store="totals"):
     return lambda app, sales: sales.process(add, store=store).to("out")
 
 
-@follows("[output-not-corrected]", expires=True)
-def events_after_a_store(shop):
-    shop.run(numbering(2))
-    app = shop.app(numbering(1))
-    app.reset("totals", publish=True), shop.age()
-    shop.cluster.delete_topic("out")
-    shop.call(shop.warning("output-not-corrected"), CALL, app=app)
-    shop.check(app, totals(shop.remaining))
-    assert len(written(shop.cluster, "out")) == len(shop.remaining)
-
-
 @follows("or start over with app.reset()", expires=True)
 def store_with_a_timer(shop):
     app = shop.run(numbering(1), lambda app, _: app.every("1h", store="totals")(lambda now_ms, state: None))
-    shop.age(), shop.call(shop.error(app.reset, "totals"), CALL, app=app)
+    shop.age(), shop.error(app.reset, "totals"), reset(shop, app)
     shop.check(app, totals(shop.remaining))
-    assert not shop.expires or shop.warning("reset-loses-results")
 
 
 @follows("or start over with app.reset()")
@@ -344,20 +312,11 @@ def store_with_a_timer_renamed(shop):
         ), lambda app, _: app.every("1h", store=store)(lambda now_ms, state: None)
 
     shop.error(shop.run(*builds("old", 50)).reset, "old")
-    shop.check(shop.app(*builds("totals", 0)), totals(shop.sell()))
+    app = shop.app(*builds("totals", 0))
+    app.accept("totals"), shop.check(app, totals(shop.sell()))
 
 
-@follows("[output-topic-missing]", "[application-offsets-restored]", expires=True)
-def output_and_offsets_deleted(shop):
-    shop.run(summing), shop.age()
-    shop.cluster.delete_topic("out"), shop.cluster.consumer_group("shop").delete()
-    app = shop.run(summing)
-    assert "remains" in shop.warning("output-topic-missing")
-    shop.call(shop.warning("output-topic-missing"), CALL, app=app)
-    shop.check(app, totals(shop.remaining))
-
-
-@follows("(--stop-at-end) to process them", "and then reset the store", ways="run accept")
+@follows("(--stop-at-end) to process them", ways="run accept")
 def records_waiting(shop, way):
     def before(app, sales):
         moved = sales.repartition(2)
@@ -367,7 +326,6 @@ def records_waiting(shop, way):
         while not engine.batches_sent:
             engine.step(0.0)
     message = shop.error(shop.run, summing)
-    _ = shop.error(shop.app(before).reset, "totals")
     if way == "accept":
         app = shop.app(summing)
         for call in re.findall(r"app\.accept\(.*?\)", message):
@@ -395,6 +353,14 @@ def letter_resent_after_a_rebuild(shop):
     app.reset("totals"), resend(shop.cluster, "dead"), app.run(stop_at_end=True), shop.age()
     rebuild(shop, app, shop.warning("resent-record-repeats"))
     shop.check(app, totals(shop.remaining))
+
+
+@follows("To rebuild the store without correcting its outputs")
+def output_shared_with_other_windows(shop):
+    shop.run(windowed(), name="other")
+    app = shop.run(windowed())
+    shop.call(shop.error(app.reset, "totals"), CALL, app=app)
+    assert latest(shop.cluster, "out") == hourly(shop.sales)
 
 
 @follows("set on_error='skip' or dead_letters=")
@@ -500,7 +466,8 @@ def other_partitioner(shop):
     more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
     send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
     app = shop.run(joining())
-    shop.call(shop.warning("topics-not-copartitioned"), r"app\.reset\(\)", app=app)
+    assert "app.reset()" in shop.warning("topics-not-copartitioned")
+    reset(shop, app)
     shop.check(app, totals(shop.remaining + more))
 
 

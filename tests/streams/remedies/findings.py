@@ -28,9 +28,7 @@ def provokes(kind, remedies, *fragments, lowest=0):
 
         scenario.__name__, after_loss.__name__ = provoke.__name__, f"{provoke.__name__}_reset_after_loss"
         follows(*fragments, expires=True, ways=remedies)(scenario)
-        if (
-            "reset" not in remedies and "accept" not in remedies
-        ):  # a reset is offered in place of an impossible rebuild
+        if remedies == "rebuild":  # a reset is offered in place of an impossible rebuild
             follows(*fragments)(after_loss)
 
     return register
@@ -43,7 +41,7 @@ def follow(shop, app, kind, remedies, remedy, kept, lowest):
     finding = find()
     if remedy != "accept" and shop.remaining != shop.sales:
         assert "remain" in finding.problem or kind is Kind.GAP, "the loss is not announced"
-    if "It cannot be rebuilt" in finding.problem and remedy in ("rebuild", "publish"):
+    if "It cannot be rebuilt" in finding.problem and remedy == "rebuild":
         shop.call(finding.problem, CALL, app=app)
         finding = find()
     assert set(finding.remedies) <= {*remedies, *["reset"] * shop.expires}, "a remedy has no scenario"
@@ -51,11 +49,13 @@ def follow(shop, app, kind, remedies, remedy, kept, lowest):
         app.run(stop_at_end=True)
     else:
         assert str(finding) in shop.error(app.run, stop_at_end=True)
+    if remedy == "reset" and "A reset would lose" in finding.problem:
+        shop.call(finding.problem.partition("A reset would lose")[2], CALL, app=app)
     before = latest(shop.cluster, "out") if "out" in shop.cluster.topics else None
     shop.call(finding.advice[finding.remedies.index(remedy) + bool(finding.was)], CALL, app=app)
     (store,) = [name for name in app.program.aggregates if name == "totals" or name.startswith("sum")]
     counted = kept if remedy == "accept" else [sale for sale in shop.remaining if sale[1]["n"] >= lowest]
-    if remedy in ("publish", "reset"):
+    if remedy != "accept":
         shop.check(app, totals(counted), store)
     elif before is not None:
         assert latest(shop.cluster, "out") == before
@@ -71,13 +71,13 @@ def counting(app, sales):
     sales.group_by_key().aggregate("count", count())
 
 
-@provokes(Kind.CHANGED, "publish rebuild accept", lowest=50)
+@provokes(Kind.CHANGED, "rebuild accept", lowest=50)
 def filter_added(shop):
     ran(shop, summing)
     return lambda app, sales: summing(app, sales.filter(col.n >= 50)), [*shop.sales]
 
 
-@provokes(Kind.EDITED, "publish rebuild", lowest=50)
+@provokes(Kind.EDITED, "rebuild", lowest=50)
 def function_edited(shop):
     def before(app, sales):
         summing(app, sales.filter(lambda sale: sale["n"] >= 0))
@@ -89,25 +89,19 @@ def function_edited(shop):
     return after, None
 
 
-@provokes(Kind.OUTDATED, "publish", "[output-keeps-old-rows]")
-def map_removed(shop):
-    ran(shop, lambda app, sales: sales.group_by_key().aggregate("totals", sum_(col.n)).map(-col).to("out"))
-    return summing, None
-
-
-@provokes(Kind.ADDED, "publish rebuild", "[store-starts-empty]")
+@provokes(Kind.ADDED, "rebuild accept")
 def store_added(shop):
     ran(shop, counting)
-    return summing, None
+    return lambda app, sales: summing(app, sales.map(dict)), []
 
 
-@provokes(Kind.RENAMED, "publish rebuild accept")
+@provokes(Kind.RENAMED, "rebuild accept")
 def generated_name_changed(shop):
     ran(shop, lambda app, sales: sales.group_by_key().aggregate(sum_(-col.n)).to("out"))
     return lambda app, sales: sales.group_by_key().aggregate(sum_(col.n)).to("out"), []
 
 
-@provokes(Kind.OVER_TABLE, "publish rebuild")
+@provokes(Kind.OVER_TABLE, "rebuild")
 def store_added_over_a_table(shop):
     def table(app, sales):
         keyed = sales.map(lambda key, sale: {"id": key, **sale}, with_key=True)
@@ -117,7 +111,7 @@ def store_added_over_a_table(shop):
     return lambda *given: table(*given).group_by(col.id).aggregate("totals", sum_(col.n)).to("out"), None
 
 
-@provokes(Kind.STALE, "publish rebuild accept")
+@provokes(Kind.STALE, "rebuild accept")
 def store_returned(shop):
     ran(shop, summing, counting)
     kept = [*shop.sales]
@@ -125,14 +119,14 @@ def store_returned(shop):
     return summing, kept
 
 
-@provokes(Kind.DELETED, "publish rebuild accept")
+@provokes(Kind.DELETED, "rebuild accept")
 def changelog_deleted(shop):
     ran(shop, summing)
     shop.cluster.delete_topic("shop-totals-changelog")
     return summing, []
 
 
-@provokes(Kind.UNFINISHED, "publish rebuild reset")
+@provokes(Kind.UNFINISHED, "rebuild reset")
 def reset_interrupted(shop):
     ran(shop, summing)
     write_recorded(shop.cluster, "shop", {"totals": ""})

@@ -61,4 +61,5 @@ def test_every_remedy_has_a_scenario():
 def test_every_kind_of_finding_is_provoked():
     without_calls = {Kind.REMOVED, Kind.GROWN, Kind.RUNNING, Kind.OWNER}
     in_applications = {Kind.RESTORED, Kind.UPGRADED, Kind.WAITING, Kind.UNDELETED}
-    assert set(Kind) - findings.PROVOKED == without_calls | in_applications
+    in_test_additions = {Kind.EXTENDED, Kind.OUTDATED, Kind.UNFILLED}
+    assert set(Kind) - findings.PROVOKED == without_calls | in_applications | in_test_additions

@@ -12,6 +12,7 @@ from streamlog.errors import ConfigError, IllegalStateError, TopologyChangedErro
 from streamlog.streams import Streams, col, count, sum_
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
+from streamlog.testing import read_records
 from tests.streams import three_programs
 from tests.support.waiting import until
 
@@ -58,7 +59,7 @@ def test_store_is_recomputed_without_output(cluster):
     with pytest.raises(TopologyChangedError, match=r"app.reset\('pages'\)"):
         app.run(stop_at_end=True)
     before = written(cluster, "out")
-    app.reset("pages")
+    app.reset("pages", publish=False)
     assert written(cluster, "out") == before
     send(cluster, range(30, 40))
     app.run(stop_at_end=True)
@@ -126,8 +127,9 @@ def test_reset_does_not_skip_records_that_other_steps_need():
         cluster.create_topic("in", partitions=2)
         send(cluster, range(30))
         ended_early(build(cluster, count()))
-        with pytest.raises(IllegalStateError, match="also needs the unprocessed records"):
-            build(cluster, sum_(col.ms)).reset("pages")
+        app = build(cluster, sum_(col.ms))
+        app.reset("pages"), app.run(stop_at_end=True)
+        assert len(read_records(cluster, "out")) == 30
 
 
 @pytest.mark.parametrize("store", ["windows", "pairs", "words"])

@@ -75,7 +75,6 @@ class QueryHooks(Hooks):
     def __init__(self, context: Context, name: str) -> None:
         super().__init__()
         self.name, self._chains = name, context.chains
-        self.rebuild_advice = f"To compute it again from its input, run REBUILD {name}"
 
     def links(self) -> Links:
         return self._chains.links(self.name)
