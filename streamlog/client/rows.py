@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, overload
 
 import msgspec
 
-from streamlog.client.rows_warnings import ResultWarnings
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -27,7 +26,7 @@ _FASTAPI_ENCODERS: Final = "fastapi.encoders"
 
 
 class ResultWarning(msgspec.Struct, frozen=True):
-    """A reason why a SQL result may be incomplete, such as values that a cast turned into NULL.
+    """A reason why a SQL result may be incomplete, such as records that could not be decoded.
 
     Attributes:
         message: A description of the problem, including the count and the first occurrence.
@@ -110,7 +109,8 @@ class Rows(Sequence[Row]):
 
     is_finite = True
     """Whether iteration ends on its own. It does not for a push query (`EMIT CHANGES`)."""
-    _warnings = ResultWarnings()
+    warnings: tuple[ResultWarning, ...] = ()
+    """The reasons why the result may be incomplete, such as records that a persistent query has set aside."""
 
     def __init__(
         self,
@@ -134,18 +134,6 @@ class Rows(Sequence[Row]):
         if _FASTAPI_ENCODERS in sys.modules:
             _register_with_fastapi(type(self))
 
-    @property
-    def warnings(self) -> tuple[ResultWarning, ...]:
-        """Values that casts or decoding turned into NULL, and records that persistent queries have skipped.
-
-        If the program never reads this attribute, they are logged when the result is discarded.
-        """
-        return self._warnings.read()
-
-    @warnings.setter
-    def warnings(self, warnings: tuple[ResultWarning, ...]) -> None:
-        self._warnings = ResultWarnings(warnings)
-
     def __repr__(self) -> str:
         text = f"Rows {len(self)}: {', '.join(self.columns)}" if self.columns else f"Rows: {self.message}"
         return f"<{'; '.join([text, *map(str, self.warnings)])}>"
@@ -154,7 +142,6 @@ class Rows(Sequence[Row]):
         """Return a table for notebooks, or None for a push query, whose rows would have to be waited for."""
         from streamlog.client.rows_html import html_of
 
-        self._warnings.read()  # The table shows them.
         return html_of(self) if self.is_finite else None
 
     def __len__(self) -> int:
@@ -163,7 +150,6 @@ class Rows(Sequence[Row]):
     def __iter__(self) -> Iterator[Row]:
         if _POLARS_CONSTRUCTORS in sys.modules:
             _register_with_polars()
-        self._warnings.log_if_interactive()
         columns = self.columns
         return (Row(columns, values) for values in self._values)
 
@@ -174,9 +160,8 @@ class Rows(Sequence[Row]):
     def __getitem__(self, key: int | slice) -> Row | Rows:
         if isinstance(key, slice):
             rows = Rows(self.columns, self._values[key], types=self.types)
-            rows._warnings = self._warnings
+            rows.warnings = self.warnings
             return rows
-        self._warnings.log_if_interactive()
         return Row(self.columns, self._values[key])
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
@@ -234,15 +219,9 @@ class Rows(Sequence[Row]):
             raise UnsupportedOperationError(
                 "a push query cannot be converted; remove EMIT, or iterate over its rows"
             )
-        self._warnings.log_if_interactive()
         if not self._values:
             return [[] for _ in self.columns]
         return [list(column) for column in zip(*self._values, strict=True)]
-
-
-def log_unread_warnings(rows: Rows, statement: str) -> None:
-    """Log the warnings of a statement's result later, unless the program reads them."""
-    rows._warnings.log_unless_read(statement)
 
 
 @cache

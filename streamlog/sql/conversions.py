@@ -1,12 +1,13 @@
-"""Count the values that casts and decoding turn into NULL or change, so that a result can report them.
+"""Reject or count the values that cannot be converted.
 
-Code that converts values calls `report_nulls`. The statement or persistent query that is running in the
-current thread collects the reports with `collecting`.
+Code that converts values calls `reject`, which fails the statement or the record. In ksqlDB's dialect, and in a query
+that 0.4.0 stored, it counts a NULL instead, as `report_nulls` always does. The statement or persistent query that is
+running in the current thread collects the counts with `collecting`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
@@ -14,6 +15,7 @@ from typing import Final
 import msgspec
 
 from streamlog.client.rows import ResultWarning
+from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql.provenance import tracing
 from streamlog.sql.typedefs import SqlValue
@@ -25,6 +27,7 @@ MISREAD: Final = "may be matched wrongly in "
 """The prefix for keys that are not compared by their values."""
 IGNORED: Final = "ignored "
 """The prefix for records that a persistent query leaves out under the rules of ksqlDB."""
+TRY_CAST: Final = "To treat such values as NULL, use TRY_CAST"
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 
@@ -40,13 +43,66 @@ class Problem(msgspec.Struct, frozen=True):
         """Build the warning that consists of `summary` and the first occurrence."""
         if self.position is None:
             return ResultWarning(f"{summary} (first: {self.example})", self.count)
-        topic, partition, offset = self.position
-        where = f"offset {offset} of {topic}, partition {partition}"
+        where = _place(self.position)
         return ResultWarning(f"{summary} (first at {where}: {self.example})", self.count, *self.position)
 
 
 Problems = dict[str, Problem]
-_collected: Final[ContextVar[Problems | None]] = ContextVar("streamlog.sql.nulls", default=None)
+
+
+class Reports(dict[str, Problem]):
+    """The problems of a statement, or of the current batch of a persistent query."""
+
+    def __init__(self, is_strict: bool = False) -> None:
+        self.is_strict: bool | Callable[[], bool] = is_strict
+        """Whether `reject` raises an error, or a function that finds that out when it is first needed."""
+
+
+_collected: Final[ContextVar[Reports | None]] = ContextVar("streamlog.sql.nulls", default=None)
+
+
+def is_strict() -> bool:
+    """Return whether `reject` raises an error in the current thread."""
+    reports = _collected.get()
+    if reports is None:
+        return False
+    if not isinstance(reports.is_strict, bool):
+        reports.is_strict = reports.is_strict()
+    return reports.is_strict
+
+
+def is_counted(conversion: str) -> bool:
+    """Return whether a conversion has its first example already, so that the position of another is not needed."""
+    return conversion in (_collected.get() or ())
+
+
+def be_strict(condition: Callable[[], bool]) -> None:
+    """Let `reject` raise an error for the rest of the current statement, if a condition holds."""
+    if (reports := _collected.get()) is not None:
+        reports.is_strict = condition
+
+
+def reject(
+    conversion: str,
+    count: int,
+    value: object,
+    position: Position | None,
+    problem: str,
+    advice: str = TRY_CAST,
+) -> None:
+    """Raise SqlError for a value that cannot be converted, or else count it like `report_nulls`.
+
+    `problem` continues a sentence about the value, as in "is not a number".
+    """
+    if is_strict():
+        where = "" if position is None else f" at {_place(position)}"
+        raise SqlError(f"{conversion}: {_abbreviated(value)}{where} {problem}{advice and '. '}{advice}")
+    report_nulls(conversion, count, value, position)
+
+
+def _place(position: Position) -> str:
+    topic, partition, offset = position
+    return f"offset {offset} of {topic}, partition {partition}"
 
 
 def report_nulls(conversion: str, count: int, value: object, position: Position | None = None) -> None:
@@ -70,9 +126,9 @@ def report_nulls(conversion: str, count: int, value: object, position: Position 
 
 
 @contextmanager
-def collecting(problems: Problems | None = None) -> Iterator[Problems]:
-    """Collect the reports of the current thread in `problems`, or in a new dict."""
-    collected = {} if problems is None else problems
+def collecting(problems: Reports | None = None) -> Iterator[Reports]:
+    """Collect the reports of the current thread in `problems`, or in a new collection."""
+    collected = Reports() if problems is None else problems
     token = _collected.set(collected)
     try:
         with tracing():

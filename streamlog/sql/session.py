@@ -13,15 +13,17 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from streamlog.client.cancellation import Cancellation, check_cancelled, current_cancellation, on_cancel
-from streamlog.client.rows import Rows, log_unread_warnings
+from streamlog.client.rows import Rows
 from streamlog.client.running_function import check_outside_function
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks.signals import ended_by_sigterm
+from streamlog.runtime.limited_log import LimitedLog
 from streamlog.sql import syntax
 from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context
-from streamlog.sql.conversions import collecting, null_warnings
+from streamlog.sql.conversions import be_strict, collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
@@ -55,6 +57,7 @@ class Sql:
         self._prepared = PreparedQueries(self._context)
         self._scripts = Scripts(self._context, self._rows)
         self._process = os.getpid()
+        self._log = LimitedLog("streamlog.sql", "statement", runtime_of(cluster).clock)
 
     def __call__(
         self, text: str, *parameters: Any, read_only: bool = False, cancellation: Cancellation | None = None
@@ -81,7 +84,15 @@ class Sql:
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
         check_outside_function("SQL")
         run = partial(self._run, text, _parameters(text, parameters))
-        execute = partial(self._execute, text, run, read_only)
+
+        def execute() -> Rows:
+            rows = self._execute(run, read_only)
+            # The untyped results of SHOW and DESCRIBE are not affected by their warnings.
+            if rows.is_finite and rows.warnings and None not in rows.types:
+                statement = " ".join(text.split())[:_STATEMENT_CHARS_MAX]
+                self._log.warn("incomplete results", "%r: %s", statement, "; ".join(map(str, rows.warnings)))
+            return rows
+
         if cancellation is None:
             return execute()
         rows = cancellation.run(execute)
@@ -107,7 +118,7 @@ class Sql:
                 error.args = (f"{message}. {hint}{newline}{excerpt}",)
             raise
 
-    def _execute(self, text: str, run: Callable[[], Rows], read_only: bool = False) -> Rows:
+    def _execute(self, run: Callable[[], Rows], read_only: bool = False) -> Rows:
         with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
             try:
                 rows = run()
@@ -117,8 +128,6 @@ class Sql:
                 ) from None
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
-            if None not in rows.types:  # The untyped results of SHOW and DESCRIBE are not affected by them.
-                log_unread_warnings(rows, text)
         return rows
 
     def _rows(self, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -131,6 +140,7 @@ class Sql:
                 parameters = without_marks(parameters)
         if isinstance(part.statement, syntax.Query):
             return self._query(text, part.statement, parameters)
+        be_strict(lambda: isinstance(part.statement, syntax.InsertValues))
         if not isinstance(part.statement, _READS):
             check_may_change(part.text)
         run = _STATEMENTS[type(part.statement)]
@@ -231,7 +241,7 @@ def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> 
     session = _session_of(cluster)
     end = Rows([], [])
     results = session._scripts.results(text, _parameters(text, parameters))
-    while (rows := session._execute(text, lambda: next(results, end))) is not end:
+    while (rows := session._execute(lambda: next(results, end))) is not end:
         yield rows
 
 
@@ -243,7 +253,7 @@ def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> I
     if isinstance(statement, syntax.InsertValues):
         check_may_change(text)
         values = (_parameters(text, parameters) for parameters in batch)
-        yield session._execute(text, partial(inserts.insert_batch, session._context, text, statement, values))
+        yield session._execute(partial(inserts.insert_batch, session._context, text, statement, values))
     else:
         yield from (session(text, *parameters) for parameters in batch)
 
@@ -286,6 +296,7 @@ def _parameter(value: Any) -> Any:
     return without_zone(value)
 
 
+_STATEMENT_CHARS_MAX: Final = 200
 _ABOUT_PARAMETERS: Final = re.compile(r"ARRAY|MAP|this \?|[\[{]|character '[:@$]'")
 """Matches the errors that mention a collection or a placeholder."""
 _READS: Final = (syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)

@@ -74,6 +74,8 @@ class Binary(Node, frozen=True):
     operator: str
     left: Expression
     right: Expression
+    truncates: bool = False
+    """Whether `/` divides undeclared integers as integers, as it does in the queries that 0.4.0 stored."""
 
 
 class Between(Node, frozen=True):

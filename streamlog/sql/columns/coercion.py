@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.columns.time_strings import (
-    check_compared_string,
     is_time_string,
     normalized_parameter,
     normalized_time,
@@ -45,6 +44,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.typedefs import SqlValue
+from streamlog.streams.for_sql.rows import is_non_iso_date
 
 if TYPE_CHECKING:
     from streamlog.sql.columns.compiler import Compiler
@@ -122,8 +122,10 @@ class Coercion:
             for operand in operands
         ]
 
-    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
-        """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
+    def compared(
+        self, nodes: Sequence[syntax.Expression], is_list: bool = False, is_ordered: bool = False
+    ) -> list[CompiledExpression]:
+        """Compile an operand and the values that it is compared with, in an IN list or by their order."""
         first, *others = self.together(nodes)
         if first.type == BOOLEAN and all(other.type.is_number for other in others):
             # The result of a persistent query no longer shows that its column came from such a database.
@@ -142,10 +144,10 @@ class Coercion:
             operands = [
                 operand if operand.type.name in MOMENTS else self.as_string(operand) for operand in operands
             ]
-        return self.as_times(nodes, operands)
+        return self.as_times(nodes, operands, is_ordered)
 
     def as_times(
-        self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression]
+        self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression], is_ordered: bool = False
     ) -> list[CompiledExpression]:
         """Normalize the strings of a comparison if one of them is a constant date or timestamp."""
         if operands[0].type.name not in ("STRING", ANY):
@@ -156,16 +158,14 @@ class Coercion:
         ]
         if not any(map(is_time_string, constants)):
             return operands
-        return list(map(self._as_time, nodes, operands))
+        return [self._as_time(*pair, is_ordered) for pair in zip(nodes, operands, strict=True)]
 
-    def check_ordered(
+    def may_mix_dates(
         self, nodes: Sequence[syntax.Expression], operands: Sequence[CompiledExpression]
-    ) -> None:
-        """Warn if strings are ordered against a constant date that does not start with its year."""
-        if all(operand.type.name in ("STRING", ANY) for operand in operands):
-            for constant in map(self._written, nodes):
-                if isinstance(constant, str) and not constant[:4].isdigit():
-                    check_compared_string(constant)
+    ) -> bool:
+        """Return whether ordered strings can be dates in different formats, which `as_times` does not check."""
+        constants = [value for value in map(self._written, nodes) if value is not None]
+        return operands[0].type == STRING and all(is_non_iso_date(str(value)) for value in constants)
 
     def _written(self, node: syntax.Expression) -> SqlValue:
         """Return the value of a literal or parameter. Unlike `Compiler.constant`, this allows rebinding it."""
@@ -173,14 +173,16 @@ class Coercion:
             return self._compiler.scope.parameters[node.number]
         return node.value if isinstance(node, syntax.Literal) else None
 
-    def _as_time(self, node: syntax.Expression, operand: CompiledExpression) -> CompiledExpression:
+    def _as_time(
+        self, node: syntax.Expression, operand: CompiledExpression, is_ordered: bool
+    ) -> CompiledExpression:
         value, is_string = self._compiler.value, operand.type == STRING
         if is_string and isinstance(node, syntax.Literal):
-            return replace(operand, source=value(normalized_time(node.value)))
+            return replace(operand, source=value(normalized_time(node.value, is_ordered)))
         function = (
             normalized_parameter if is_string and isinstance(node, syntax.Parameter) else normalized_time
         )
-        return replace(operand, source=f"{value(function)}({operand.source})")
+        return replace(operand, source=f"{value(function)}({operand.source}, {is_ordered})")
 
     def _as_milliseconds(
         self,

@@ -6,7 +6,7 @@ statement are never embedded in that source; they are bound to global names inst
 
 NULL propagates through everything except AND, OR, IS and the functions that handle it explicitly.
 
-    5 / 2          2, because integer division truncates towards zero
+    5 / 2          2, because integer division truncates towards zero; 2.5 if either number is undeclared
     1 / 0          NULL
     NULL = NULL    NULL; use IS NOT DISTINCT FROM to compare NULLs
     NaN = NaN      TRUE, as in joins and groups
@@ -29,15 +29,16 @@ from streamlog.client.rows import ResultWarning
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
-from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
+from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, is_tried, reported
 from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.in_values import InValues
-from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
-from streamlog.sql.columns.text_comparisons import ORDERS, TextComparison, between_text, may_order_text
+from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope, ScopeColumn
 from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
+from streamlog.sql.functions import numeric, time_functions
 from streamlog.sql.functions.constants import check_constants
+from streamlog.sql.functions.fitting import fitted, number_for
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
     OPERATORS,
@@ -46,6 +47,7 @@ from streamlog.sql.functions.operators import (
     divide_decimals,
     divide_exact,
     divide_parts,
+    divide_undeclared,
     equal_doubles,
     is_in,
     item,
@@ -58,8 +60,10 @@ from streamlog.sql.functions.timestamps import Months
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
+    DOUBLE,
     MOMENTS,
     STRING,
+    TEMPORAL,
     UNKNOWN,
     SqlType,
     cast,
@@ -84,6 +88,8 @@ _INTEGERS: Final = ("INTEGER", "BIGINT")
 _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _ONE_OPERATOR: Final = re.compile(r"\((\w+) ([-+*<>]|[<>=!]=) (\w+)\)")
 """The source of an operation on two variables or constants that needs no NULL checks or conversions."""
+_OF_NUMBERS: Final = frozenset({*numeric.UNARY, *numeric.FUNCTIONS})
+_CALCULATIONS: Final = _OF_NUMBERS.union(numeric.NULL_AWARE, time_functions.FUNCTIONS) - PARSING_FUNCTIONS
 _NESTED_MAX: Final = 8
 """Longer chains of operators or CASE branches compile to flat source, because Python limits nesting."""
 
@@ -200,13 +206,49 @@ class Compiler:
             if node.source is None and node.name.upper() in names:
                 return CompiledExpression(names[node.name.upper()], UNKNOWN)
         known = self.scope.find(node)
-        return CompiledExpression(known.source, known.type, known.has_null)
+        is_undeclared = known.type.name == "BIGINT" and known.expected == UNKNOWN
+        type = replace(known.type, keeps_fractions=True) if is_undeclared else known.type
+        return CompiledExpression(known.source, type, known.has_null)
+
+    def _fitted(self, node: syntax.Expression) -> Any:
+        """Return an operand of a calculation. A column is checked if this block has values of another type in it."""
+        if not isinstance(node, syntax.Name) or any(node.name.upper() in names for names in self._locals):
+            return node
+        known = self.scope.find(node)
+        expected, found = known.expected or known.type, known.type
+        if expected.is_number:
+            is_right = found.is_number or found == BOOLEAN
+        else:
+            is_right = expected.name not in TEMPORAL or found.name in TEMPORAL
+        if is_right:
+            return node
+        arguments = f"{known.source}, {self.value(expected)}, {self.value(f'column {known.name} {expected}')}"
+        return _Compiled(
+            CompiledExpression(f"{self.value(fitted)}({arguments})", expected), at=node.at, width=node.width
+        )
+
+    def _is_undeclared(self, node: Any, operand: CompiledExpression) -> bool:
+        """Return whether an operand can be a number whose type no declaration states."""
+        if not operand.may_be_anything:
+            return operand.type.keeps_fractions
+        node = node.original if isinstance(node, _Compiled) else node
+        return node is not None and any(
+            (known.expected or known.type).is_undeclared for known in self._inputs_of(node)
+        )
+
+    def _inputs_of(self, operand: syntax.Expression) -> list[ScopeColumn]:
+        """Return the columns that an operand is computed from."""
+        parameters = frozenset(name for names in self._locals for name in names)
+        names = [*columns_in(operand, parameters)]
+        if self._locals:  # The value may be an element of an array that the enclosing call was given.
+            names += [name for call in self._calls for name in columns_in(call, parameters)]
+        return [self.scope.find(name) for name in names]
 
     def star(self, node: syntax.Star) -> CompiledExpression:
         raise self.scope.error(node, "* is only allowed as an item of the select list, or in COUNT(*)")
 
     def unary(self, node: syntax.Unary) -> CompiledExpression:
-        operand = self.compile(node.operand)
+        operand = self.compile(node.operand if node.operator == "NOT" else self._fitted(node.operand))
         if node.operator == "NOT":
             self._check(node, operand, "BOOLEAN")
             call = "not {}" if operand.type.name == "BOOLEAN" else f"{self.value(opposite)}({{}})"
@@ -240,21 +282,22 @@ class Compiler:
         """Compile one operator. `first` is its left operand, which may be compiled already."""
         sign = node.operator
         nodes = (first, node.right)
-        both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
+        if sign not in ("=", "<>", "||"):
+            nodes = self._fitted(first), self._fitted(node.right)
+        is_ordered = sign in _SIGNS and sign not in ("=", "<>")
+        both = (
+            self.coercion.compared(nodes, is_ordered=is_ordered)
+            if sign in _SIGNS
+            else self.coercion.together(nodes)
+        )
         if sign == "+" and STRING in (both[0].type, both[1].type):
             both = [self.coercion.as_string(operand) for operand in both]
         left, right = both
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
-            if sign not in ("=", "<>"):
-                self.coercion.check_ordered(nodes, both)
-                if may_order_text(nodes, both, self.scope.parameters):
-                    is_native = _is_same_kind(left.type, right.type)
-                    check = self.value(TextComparison(nodes, ORDERS[sign] if is_native else OPERATORS[sign]))
-                    return self._made(
-                        both, f"{check}.compare({{}}, {{}})".format, BOOLEAN, makes_null=not is_native
-                    )
+            if is_ordered and self.coercion.may_mix_dates(nodes, both):
+                return self._made(both, call, BOOLEAN, makes_null=True)
             if sign in ("=", "<>") and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
                 return self._made(both, equal.format, BOOLEAN)
@@ -275,6 +318,11 @@ class Compiler:
         left, right = both = list(map(self.coercion.as_number, both))
         self._check_numbers(node, left.type, right.type)
         type = type_of_arithmetic(sign, left.type, right.type)
+        if sign == "/" and not node.truncates and any(map(self._is_undeclared, nodes, both)):
+            if type.name in _INTEGERS and isinstance(node.right, syntax.Literal) and node.right.value:
+                return self._made(both, "{} / {}".format, DOUBLE)
+            type = DOUBLE if type.name in _INTEGERS else type
+            call = f"{self.value(divide_undeclared)}({{}}, {{}})".format
         if sign in "+-*" and left.type.name in _NATIVE and right.type.name in _NATIVE:
             return self._made(both, f"{{}} {sign} {{}}".format, type)
         if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
@@ -378,16 +426,12 @@ class Compiler:
         return CompiledExpression(f"({source})", BOOLEAN, bool(nulls))
 
     def between(self, node: syntax.Between) -> CompiledExpression:
-        nodes = node.operand, node.low, node.high
-        operand, low, high = operands = self.coercion.compared(nodes)
-        self.coercion.check_ordered(nodes, operands)
+        nodes = list(map(self._fitted, (node.operand, node.low, node.high)))
+        operand, low, high = operands = self.coercion.compared(nodes, is_ordered=True)
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
-        if may_order_text(nodes, operands, self.scope.parameters):
-            check = self.value(TextComparison(nodes, between_text))
-            sources = f"{operand.source}, {low.source}, {high.source}"
-            return CompiledExpression(f"{check}.compare({sources}, {node.is_not})", BOOLEAN)
-        if _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type):
+        is_native = _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type)
+        if is_native and not self.coercion.may_mix_dates(nodes, operands):
             has_limits = not (low.has_null or high.has_null)
             if has_limits:
                 inside = f"{low.source} <= {{}} <= {high.source}"
@@ -499,7 +543,7 @@ class Compiler:
         is_exact = type.contains("DECIMAL")
         operand = self.coercion.exactly(node.operand) if is_exact else self.compile(node.operand)
         arguments = f"{operand.source}, {self.value(type)}"
-        if self.scope.text[node.at : node.at + node.width].upper() == "TRY_CAST":  # NULLs are expected.
+        if is_tried(self.scope.text, node):
             return CompiledExpression(f"{self.value(cast)}({arguments})", type)
         conversion, inputs = self._conversion(node, node.operand)
         return CompiledExpression(f"{self.value(conversion.cast)}({arguments}{inputs})", type)
@@ -508,11 +552,7 @@ class Compiler:
         self, node: syntax.Cast | syntax.Call, operand: syntax.Expression
     ) -> tuple[Conversion, str]:
         """Start counting the NULLs of a conversion. Also return the source that passes it its input columns."""
-        parameters = frozenset(name for names in self._locals for name in names)
-        names = [*columns_in(operand, parameters)]
-        if self._locals:  # The value may be an element of an array that the enclosing call was given.
-            names += [name for call in self._calls for name in columns_in(call, parameters)]
-        columns = [self.scope.find(name) for name in names]
+        columns = self._inputs_of(operand)
         self._conversions.append(Conversion(node, columns))
         return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
@@ -566,8 +606,12 @@ class Compiler:
             given[:2] = given[1], given[0]  # Other databases take the string first.
         name = SYNONYMS.get(node.name, node.name)
         self._calls.append(node)
+        built_in = built_in_name(node.name) or ""
+        given = list(map(self._fitted, given)) if built_in in _CALCULATIONS else given
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
+        if built_in in _OF_NUMBERS:
+            arguments = [self._as_number(argument, f"{name}(...)") for argument in arguments]
         function = find_function(node.name, [argument.type for argument in arguments])
         if isinstance(function, str):
             raise self.scope.error(node, function)
@@ -576,7 +620,7 @@ class Compiler:
             argument.is_sure and not argument.may_be_anything for argument in arguments
         )
         sources = ", ".join(argument.source for argument in arguments)
-        source = self._fast(built_in_name(node.name) or "", given, arguments, function.call)
+        source = self._lazy(built_in, arguments) or self._fast(built_in, given, arguments, function.call)
         source = source or f"{self.value(function.call)}({sources})"
         if is_parsed(name, arguments[0].type if arguments else UNKNOWN):
             source = f"{self.value(cast)}({arguments[0].source}, {self.value(function.type)})"
@@ -584,6 +628,23 @@ class Compiler:
             conversion, inputs = self._conversion(node, given[0])
             source = f"{self.value(conversion.call)}({self.value(function.call)}, ({sources},){inputs})"
         return CompiledExpression(source, function.type, is_sure=is_sure)
+
+    def _as_number(self, argument: CompiledExpression, function: str) -> CompiledExpression:
+        if argument.type != STRING and not argument.may_be_anything:
+            return argument
+        source = f"{self.value(number_for)}({argument.source}, {self.value(function)})"
+        return CompiledExpression(source, UNKNOWN)
+
+    def _lazy(self, function: str, arguments: Sequence[CompiledExpression]) -> str | None:
+        """Return the source of IF or COALESCE. They must not evaluate an argument that they skip, as it may fail."""
+        sources = [argument.source for argument in arguments]
+        if function == "IF":
+            test, value, other, *_ = *sources, "None"
+            return f"({value} if ({self.temporary()} := {test}) is True else {other})"
+        if function not in ("COALESCE", "IFNULL") or not sources:
+            return None
+        name = self.temporary()
+        return f"({' or '.join(f'({name} := {source}) is not None' for source in sources)}, {name})[1]"
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
         """Validate constant time units and regular expressions before any row is read."""

@@ -1,4 +1,4 @@
-"""Casts and parsing functions that count the values they turn into NULL."""
+"""Casts and parsing functions that trace an invalid value to its record, to reject or count it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Any, Final
 
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.scope import ScopeColumn
-from streamlog.sql.conversions import report_nulls
+from streamlog.sql.conversions import is_strict, reject, report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
 from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.typedefs import SqlValue
 
 PARSING_FUNCTIONS: Final = frozenset(
@@ -40,6 +41,8 @@ class Conversion:
         """Cast a value. `inputs` are the row's values in the columns."""
         result = cast(value, type)
         if value is not None and (result is None or (type.name in NESTED and loses_values(value, result))):
+            if is_strict():
+                reject(self._name, 1, value, self._position(inputs), "cannot be converted")
             self._fail(value, inputs)
         return result
 
@@ -57,13 +60,29 @@ class Conversion:
             self._first = value, inputs
         self.count += 1
 
+    def _position(self, inputs: Sequence[Any]) -> provenance.Position | None:
+        return provenance.locate_row(dict(zip(self._columns, inputs, strict=True)))
+
     def report(self) -> None:
         """Report the failures since the last report."""
         count, (value, inputs), self.count = self.count, self._first, 0
-        position = provenance.locate_row(dict(zip(self._columns, inputs, strict=True)))
+        position = self._position(inputs)
         if position is not None:
             count = provenance.uncounted((self._name, self._types), count)  # Each type has its own loop.
         report_nulls(self._name, count, value, position)
+
+
+def is_tried(text: str, node: syntax.Node) -> bool:
+    """Return whether a node of a statement is a TRY_CAST."""
+    return isinstance(node, syntax.Cast) and text[node.at : node.at + node.width].upper() == "TRY_CAST"
+
+
+def tried_columns(text: str, query: syntax.Query) -> set[str]:
+    """Return the names, in upper case, that a query uses only within TRY_CAST."""
+    parts = list(parts_of(query))
+    tried = {part.at: part for node in parts if is_tried(text, node) for part in columns_in(node)}
+    others = {part.name.upper() for part in parts if isinstance(part, syntax.Name) and part.at not in tried}
+    return {part.name.upper() for part in tried.values()} - others
 
 
 def reported(results: list[SqlValue], conversions: Sequence[Conversion]) -> list[SqlValue]:

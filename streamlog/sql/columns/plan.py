@@ -126,7 +126,10 @@ class ExpressionEvaluator:
             (
                 source,
                 ScopeColumn(
-                    shown, self._variables[name], *(types or {}).get(name, (self._columns[name], True))
+                    shown,
+                    self._variables[name],
+                    *(types or {}).get(name, (self._columns[name], True)),
+                    self._columns[name],
                 ),
             )
             for name, (source, shown) in self.named.items()
@@ -276,7 +279,7 @@ class AggregateCall(msgspec.Struct):
     type: SqlType
     constants: tuple[SqlValue, ...] = ()
     takes_numbers: bool = False
-    """Whether non-numeric values are ignored."""
+    """Whether the values must be numbers."""
     types: tuple[SqlType, ...] = ()
     """The types of the arguments."""
 

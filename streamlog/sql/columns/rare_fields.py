@@ -5,8 +5,7 @@ records are decoded. If the name is one typing error away from a known column, a
 The error message then says so, and a quoted name is always searched in full.
 
 `SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway, and the query
-runs again if it finds any. A fraction in a column of integers changes the meaning of division, so a query that
-divides looks for one in all records first, whichever of them it selects.
+runs again if it finds any.
 """
 
 from __future__ import annotations
@@ -28,13 +27,9 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.file_types import with_file_types
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges
-from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import can_be_field
-from streamlog.sql.formats.inference import WHOLE
-from streamlog.sql.formats.value_formats import JsonValues
-from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.parsing.tree_transforms import parts_of
 
 T = TypeVar("T")
@@ -201,33 +196,6 @@ def find_other_spellings(text: str, topic: TopicSource, query: syntax.Query) -> 
 
 def _is_quoted(text: str, name: str) -> bool:
     return any(quote + name + quote in text for quote in '"`')
-
-
-def find_fractions(topic: TopicSource, query: syntax.Query) -> None:
-    """Widen the sampled columns of integers that a query may divide, if any record has a fraction in them."""
-    parts = list(parts_of(query)) if topic.is_sample else []
-    operands = [
-        (part.left, part.right) for part in parts if isinstance(part, syntax.Binary) and part.operator == "/"
-    ]
-    named = {part.name.upper() for part in parts if isinstance(part, syntax.Name)}
-    names = [name for name, type in topic.inferred_fields.items() if type == WHOLE and name.upper() in named]
-    if not names or all(
-        any(type(getattr(node, "value", None)) is float for node in pair) for pair in operands
-    ):
-        return
-    decoder = JsonValues(dict.fromkeys(names, UNKNOWN))
-    with topic.consumer() as consumer:
-        consumer.assign(_partitions(topic))
-        for part in read_ranges(consumer, dict.fromkeys(_partitions(topic), EVERYTHING), {"value"}):
-            columns = zip(names, decoder.read(part, names, lambda *_: None), strict=True)
-            found = {
-                name: 0.5 for name, column in columns if float in set(map(type, representatives(column)))
-            }
-            if found:
-                topic.widen([Columns(topic.name, 0, range(1), values=[msgspec.json.encode(found)])])
-                names = [name for name in names if name not in found]
-            if not names:
-                return
 
 
 def has_star(query: syntax.Query) -> bool:

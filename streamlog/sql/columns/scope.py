@@ -31,6 +31,8 @@ class ScopeColumn(msgspec.Struct, frozen=True):
     source: str
     type: SqlType = UNKNOWN
     has_null: bool = True
+    expected: SqlType | None = None
+    """The type of the whole column, if `type` is that of its values in one block."""
 
 
 class Scope:

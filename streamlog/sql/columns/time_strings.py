@@ -14,10 +14,9 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import Final
 
-from streamlog import pitfalls
+from streamlog.sql.functions.operators import check_date_format
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import SqlValue
-from streamlog.streams.for_sql.rows import is_non_iso_date
 
 _DATE_CHARS: Final = 10
 _ISO: Final = re.compile(
@@ -32,14 +31,7 @@ def is_time_string(value: object) -> bool:
     return isinstance(value, str) and _ISO.fullmatch(value) is not None
 
 
-def check_compared_string(value: str) -> None:
-    """Warn if a string that is compared as text is a date."""
-    if is_non_iso_date(value):
-        message = f"{value!r} is not in ISO 8601 format, so it is compared as text"
-        pitfalls.warn("dates-compared-as-text", "a comparison in SQL", message, count=0)
-
-
-def normalized_time(value: SqlValue) -> SqlValue:
+def normalized_time(value: SqlValue, is_ordered: bool = False) -> SqlValue:
     """Normalize the timestamp that a string starts with. Return any other value unchanged."""
     if not isinstance(value, str):
         return value
@@ -47,7 +39,8 @@ def normalized_time(value: SqlValue) -> SqlValue:
     if has_time and _WHOLE_SECONDS.fullmatch(value):
         return value.removesuffix("Z")
     if value[4:5] != "-":
-        check_compared_string(value)
+        if is_ordered:
+            check_date_format(value)
         return value
     if not has_time or (match := _ISO.match(value)) is None or match[2] is None:
         return value

@@ -12,14 +12,15 @@ name, in any letter case. An inferred field replaces only `key`, `value` and `he
 other pseudo-column gets a suffix, as in `rowtime_field`.
 
 Invariants:
- 1. A field that is missing or cannot be decoded is NULL, so a malformed record never fails a pull query.
- 2. Values that cannot be decoded are reported to `conversions`.
+ 1. Reading a malformed record never fails a pull query. A value that does not fit its column is returned as it was
+    written, or in ksqlDB's dialect as NULL.
+ 2. A persistent query rejects such a record. All values that become NULL are reported to `conversions`.
  3. Only the fields that a query refers to are decoded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
 from itertools import islice
@@ -46,9 +47,9 @@ from streamlog.files.source_tables import AddedColumns, SourceColumn, example_ro
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
-from streamlog.sql.conversions import report_nulls
+from streamlog.sql.conversions import CHANGED, TRY_CAST, is_strict, reject, report_nulls
 from streamlog.sql.formats import object_keys, typed_json
-from streamlog.sql.formats.column_decoders import Report, ignore_losses
+from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
 from streamlog.sql.formats.log_checks import LogChecks
@@ -186,6 +187,8 @@ class TopicSource:
         """Whether a stream or table, even one without a column list, states how to read the topic."""
         self.is_ksqldb = False
         """Whether the query reads it in ksqlDB's dialect; see `Planner.is_ksqldb`."""
+        self.tried_columns: Collection[str] = ()
+        """The names, in upper case, that the query uses only in TRY_CAST, which asks for NULL."""
         self.max_ahead_ms: int | None = None
         self.joined_partitions = partitions
         """The partition count that joins are planned for. A stored query keeps it when the topic grows."""
@@ -791,14 +794,24 @@ class TopicSource:
 
     def block(self, part: Columns, names: Sequence[str]) -> Block:
         """Decode the named columns from a batch of records."""
-        block = self._decode(part, names, partial(self._report, part))
+        misfits: list[tuple[ColumnLoss, Sequence[int], Column]] = []
+
+        def report(what: str, indexes: Sequence[int], given: Column) -> None:
+            if isinstance(what, ColumnLoss) and what.column in names and not self.is_ksqldb:
+                misfits.append((what, indexes, given))
+            else:
+                self._report(part, what, indexes, given)
+
+        block = self._decode(part, names, report)
+        for loss, indexes, given in misfits:
+            block[loss.column] = column = list(block[loss.column])
+            for index in indexes:
+                column[index] = loss.as_written(given[index])
         for name in () if self.is_declared or part.partition == NO_PARTITION else names:
             if self._may_hide_field(name):
                 self._warnings.check_hidden_field(name, part)
             elif name == "value" + LINE_SUFFIX and self._may_hide_field("value"):
                 self._warnings.check_hidden_field("value", part)
-            elif self.columns.get(name, UNKNOWN).is_from_text:
-                self._warnings.check_cells(name, self.columns[name], block[name], part)
             if others := [other for other in self._spellings.get(name.lower(), ()) if other not in names]:
                 self._warnings.check_spellings(name, others, block[name], part)
         provenance.announce(
@@ -931,9 +944,24 @@ class TopicSource:
             part = with_origins(part, batch)
 
         def report(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
-            self._report(with_origins(part, batch), what, indexes, given)
+            origins = with_origins(part, batch)
+            if is_strict():
+                self._reject(origins, what, indexes[0], given[indexes[0]])
+            self._report(origins, what, indexes, given)
 
         return self._decode(part, names, report)
+
+    def _reject(self, part: Columns, what: str, index: int, value: object) -> None:
+        """Raise SqlError for a record that cannot be decoded. The columns of a log line can be NULL instead."""
+        position = self.name, part.partition, part.offsets[index]
+        if not isinstance(what, ColumnLoss):
+            if what.startswith(("the value", "the key")):
+                reject(what, 1, value, position, "cannot be decoded", advice="")
+        elif what.startswith(CHANGED):
+            advice = "Give the column a wider type, and CAST it where the query is meant to round"
+            reject(what.removeprefix(CHANGED), 1, value, position, "would be rounded or truncated", advice)
+        elif what.column.upper() not in self.tried_columns:
+            reject(what, 1, value, position, "does not fit", TRY_CAST)
 
 
 def _with_marks(block: Block, key_times: ValueDecoder, part: Columns) -> Block:

@@ -31,6 +31,7 @@ from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
     ANY,
+    DECIMAL,
     DOUBLE,
     NESTED,
     TEMPORAL,
@@ -64,6 +65,24 @@ _JSON_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 _type_of: Final[Callable[[object], type]] = type
 _decode: Final = msgspec.json.Decoder().decode
 _decode_exactly: Final = DECODER.decode
+
+
+class ColumnLoss(str):
+    """The name of a conversion that has lost or changed values of a declared column, with that column."""
+
+    column: str
+    type: SqlType
+
+    def __new__(cls, column: str, type: SqlType, prefix: str = "") -> ColumnLoss:
+        loss = super().__new__(cls, f"{prefix}column {column} {type}")
+        loss.column, loss.type = column, type
+        return loss
+
+    def as_written(self, given: SqlValue) -> SqlValue:
+        """Return a value that does not fit the column, for a SELECT."""
+        value = json_or_string(given) if isinstance(given, bytes) else given
+        is_decimal = self.type.name == "DECIMAL" and (number := cast(value, DECIMAL)) is not None
+        return number if is_decimal else value
 
 
 def can_be_field(name: str) -> bool:
@@ -252,13 +271,13 @@ def from_number(value: SqlValue, type: SqlType) -> SqlValue:
 def report_losses(name: str, type: SqlType, given: Column, converted: Column, report: Report) -> None:
     """Report the values of a column that the conversion to its type turned into NULL, rounded or truncated."""
     if failed := _nulls(given, converted, type):
-        report(f"column {name} {type}", failed, given)
+        report(ColumnLoss(name, type), failed, given)
     if converted is not given and type.contains(*NUMBERS, "DECIMAL", "DATE") and converted != given:
         if set(map(_type_of, given)) == {bytes}:  # Raw keys are never rounded.
             return
         is_changed = map(changes_values if type.name in NESTED else is_rounded, given, converted)
         if changed := list(compress(range(len(given)), is_changed)):
-            report(f"{CHANGED}column {name} {type}", changed, given)
+            report(ColumnLoss(name, type, CHANGED), changed, given)
 
 
 def ignore_losses(what: str, indexes: Sequence[int], given: Column) -> None:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from streamlog.sql.formats.schema_values import SchemaValues
 
 SAMPLE_RECORDS: Final = 1_000
-WHOLE: Final = SqlType("BIGINT", may_have_fractions=True)
+WHOLE: Final = SqlType("BIGINT", may_have_fractions=True, keeps_fractions=True)
 """The type of a field in which only integers have been seen."""
 _TYPES: Final = {**TYPES_BY_KIND, "bytes": BYTES}
 OVERRIDABLE: Final = ("key", "value", "headers")
@@ -89,7 +89,7 @@ class Inference:
         """The JSON fields, and the kinds of their values."""
         self._from_text: set[str] = set()
         self._declared: dict[str, str] = {}
-        """The kinds that a database has declared, for the fields that are always null."""
+        """The kinds that a database has declared."""
         self._counts: Counter[tuple[str, type]] = Counter()
         """The number of values of each field and Python type, from the first batch with CSV types on."""
         self._numeric_strings: set[str] = set()
@@ -248,7 +248,10 @@ class Inference:
     def of_schema(self, values: SchemaValues) -> ValueDecoder:
         """Adapt the decoder of a registered schema to a stored query, which keeps the columns that it had."""
         remembered = self._remembered if isinstance(self._remembered, dict) else {}
-        exact = {name: replace(type, may_have_fractions=False) for name, type in remembered.items()}
+        exact = {
+            name: replace(type, may_have_fractions=False, keeps_fractions=False)
+            for name, type in remembered.items()
+        }
         values.columns = {
             name: type for name, type in values.columns.items() if self._is_visible(name)
         } | exact
@@ -273,7 +276,9 @@ class Inference:
         if inferred == UNKNOWN and name in self._from_text and self._counts[name, str]:
             inferred = self._mixed_type(name)
         if name in self._from_text and (inferred.is_number or inferred.name in (*TEMPORAL, "BYTES")):
-            return replace(inferred, is_from_text=True)
+            return replace(inferred, is_from_text=True, keeps_fractions=False)
+        if self._declared.get(name) == "integer":
+            return replace(inferred, keeps_fractions=False)
         return INTEGER_BOOLEAN if inferred == BOOLEAN and name in self._integer_booleans else inferred
 
     def _mixed_type(self, name: str) -> SqlType:

@@ -11,7 +11,7 @@ from streamlog.client.rows import ResultWarning
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.value_formats import JsonValues
-from streamlog.sql.functions.types import UNKNOWN, SqlType
+from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
@@ -57,17 +57,6 @@ class SampleWarnings:
                     )
                     self._warn(name, problem, part, index, "")
                     return
-
-    def check_cells(self, name: str, expected: SqlType, column: Column, part: Columns) -> None:
-        """Warn if a column of numbers, dates or times read from CSV has a cell that remained a string."""
-        if name in self._reported or str not in set(map(type, column)):
-            return
-        index = next(index for index, cell in enumerate(column) if isinstance(cell, str))
-        problem = (
-            f"the {expected} column {name} has cells that are strings, which calculations and comparisons may skip and "
-            "ORDER BY sorts separately; use TRY_CAST to convert the column, or CAST(... AS STRING) for its text"
-        )
-        self._warn(name, problem, part, index, f": {column[index]!r:.60}")
 
     def _warn(self, name: str, problem: str, part: Columns, index: int, example: str) -> None:
         self._reported.add(name)

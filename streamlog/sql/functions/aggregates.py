@@ -14,14 +14,15 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.errors import SqlError
-from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions import accumulators
+from streamlog.sql.functions.fitting import fitted
 from streamlog.sql.functions.identity import unique
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import (
     BIGINT,
     BOOLEAN,
+    DECIMAL,
     DIGITS_MAX,
     DOUBLE,
     STRING,
@@ -29,7 +30,6 @@ from streamlog.sql.functions.types import (
     SqlType,
     unbounded,
 )
-from streamlog.sql.provenance import locate
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.for_sql.aggregates import (
     Aggregate,
@@ -88,23 +88,19 @@ _NUMBERS: Final[set[type]] = {int, float, Decimal, type(None)}
 
 
 def numbers_only(column: Column, expected: SqlType = UNKNOWN) -> list[SqlValue]:
-    """Replace non-numeric values, which can occur in undeclared columns, with NULL. TRUE becomes 1.
+    """Return the values for a numeric aggregate; see `fitting` for those of other types. TRUE becomes 1.
 
     DECIMAL values in a DOUBLE column are converted to floats, because Python cannot add the two types.
     """
     kinds = set(map(type, column))
+    if not kinds <= _NUMBERS:
+        wanted = expected if expected.is_number else DECIMAL if Decimal in kinds else DOUBLE
+        user = "the argument of a numeric aggregate"
+        column = [int(value) if type(value) is bool else fitted(value, wanted, user) for value in column]
+        kinds = set(map(type, column))
     if Decimal in kinds and (float in kinds or expected.name == "DOUBLE"):
         column = [float(value) if isinstance(value, Decimal) else value for value in column]
-    if kinds <= _NUMBERS:
-        return column if isinstance(column, list) else list(column)
-    if others := [
-        value for value in column if value is not None and not isinstance(value, (int, float, Decimal))
-    ]:
-        report_nulls("the argument of a numeric aggregate", len(others), others[0], locate(others[0]))
-    return [
-        int(value) if isinstance(value, int) else value if isinstance(value, (float, Decimal)) else None
-        for value in column
-    ]
+    return column if isinstance(column, list) else list(column)
 
 
 def _sum_type(types: Sequence[SqlType]) -> SqlType:

@@ -6,23 +6,27 @@ Operands are never None unless a function explicitly handles NULL.
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import ROUND_DOWN, Context, Decimal
 from typing import Any, Final
 
-from streamlog.sql.conversions import report_nulls
+from streamlog.sql.conversions import is_strict, report_nulls
+from streamlog.sql.functions.fitting import fitted, reject_value
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.limits import check_length
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
-from streamlog.sql.functions.types import DIGITS_MAX, SqlType, cast, text_of
+from streamlog.sql.functions.types import DECIMAL, DIGITS_MAX, DOUBLE, SqlType, cast, text_of
 from streamlog.sql.typedefs import SqlValue
+from streamlog.streams.for_sql.rows import is_non_iso_date
 from streamlog.values.numbers import EXACT
 from streamlog.values.times import time_of
 
 _NUMBERS: Final = (int, float, Decimal)
 _EXACT_NUMBERS: Final = frozenset({int, Decimal})
+_is_iso_date: Final = re.compile(r"\d{4}-\d\d-\d\d").match
 _SPANS: Final = (timedelta, Months)
 _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
     operator.add: EXACT.add,
@@ -65,6 +69,33 @@ def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlVa
         return None
 
     return operate
+
+
+def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValue, SqlValue], bool | None]:
+    """Like `_comparing`, for <, <=, > and >=. Values that have no order are rejected."""
+
+    def operate(left: Any, right: Any) -> bool | None:
+        if type(left) is type(right) is str and left[4:5] != right[4:5]:
+            for text, other in (left, right), (right, left):
+                if _is_iso_date(other):
+                    check_date_format(text)
+        try:
+            return bool(compare(*_comparable(left, right)))
+        except (TypeError, ValueError, OverflowError):
+            if isinstance(left, _NUMBERS) or isinstance(right, _NUMBERS):
+                return _numbers(left, right, compare, "a comparison")  # type: ignore[no-any-return]
+        value, other = (right, left) if isinstance(right, str) else (left, right)
+        reject_value("a comparison", value, f"cannot be compared with {other!r:.60}")
+        return None
+
+    return operate
+
+
+def check_date_format(text: str) -> None:
+    """Raise SqlError if a string that is ordered against an ISO 8601 date is a date in another format."""
+    if is_non_iso_date(text) and is_strict():
+        advice = "Convert it with PARSE_DATE or PARSE_TIMESTAMP, as in PARSE_DATE(day, 'MM/dd/yyyy')"
+        reject_value("a comparison", text, "is not an ISO 8601 date, so it has no order with one", advice)
 
 
 def equal_doubles(left: SqlValue, right: SqlValue) -> bool:
@@ -150,7 +181,7 @@ def _product(left: SqlValue, right: SqlValue) -> SqlValue:
 
 
 def _divide(left: SqlValue, right: SqlValue) -> SqlValue:
-    if not right:
+    if not right and right != "":
         return None
     if isinstance(left, timedelta):
         by = float(right) if isinstance(right, _NUMBERS) else right
@@ -178,14 +209,21 @@ def divide_exact(left: SqlValue, right: SqlValue) -> SqlValue:
 
 def divide_parts(left: SqlValue, right: SqlValue) -> SqlValue:
     """Divide without truncating, even if both operands are integers."""
-    return _numbers(left, right, operator.truediv) if right else None
+    return _numbers(left, right, operator.truediv) if right or right == "" else None
+
+
+def divide_undeclared(left: SqlValue, right: SqlValue) -> SqlValue:
+    """Divide values of any type, and keep the fraction of a quotient of integers."""
+    return (divide_parts if isinstance(left, int) else _divide)(left, right)
 
 
 def _remainder(left: SqlValue, right: SqlValue) -> SqlValue:
     """Return the remainder with the sign of the dividend, as in Java and SQL. Python uses the divisor's."""
     if type(left) is type(right) is int and left >= 0 and right > 0:
         return left % right
-    if not right or not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
+    if not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
+        return _numbers(left, right, _remainder)
+    if not right:
         return None
     if Decimal in (type(left), type(right)) and float not in (type(left), type(right)):
         return EXACT.remainder(left, right)  # type: ignore[arg-type]
@@ -193,14 +231,22 @@ def _remainder(left: SqlValue, right: SqlValue) -> SqlValue:
     return -remainder if left < 0 else remainder
 
 
-def _numbers(left: SqlValue, right: SqlValue, operate: Callable[[SqlValue, SqlValue], SqlValue]) -> SqlValue:
+def _numbers(
+    left: SqlValue,
+    right: SqlValue,
+    operate: Callable[[SqlValue, SqlValue], SqlValue],
+    user: str = "arithmetic",
+) -> SqlValue:
     if not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
-        return None  # Python would concatenate or repeat lists from undeclared columns.
+        type = DECIMAL if isinstance(left, Decimal) or isinstance(right, Decimal) else DOUBLE
+        left, right = fitted(left, type, user), fitted(right, type, user)
+        if left is None or right is None or (operate is operator.truediv and not right):
+            return None
     if not isinstance(left, Decimal) and not isinstance(right, Decimal):
         return operate(left, right)
     if isinstance(left, float) or isinstance(right, float):
         return operate(float(left), float(right))
-    return _EXACTLY[operate](left, right)
+    return _EXACTLY.get(operate, operate)(left, right)
 
 
 def _join(left: SqlValue, right: SqlValue) -> SqlValue:
@@ -214,10 +260,10 @@ def _join(left: SqlValue, right: SqlValue) -> SqlValue:
 OPERATORS: Final[dict[str, Callable[[SqlValue, SqlValue], SqlValue]]] = {
     "=": _comparing(_equal),
     "<>": _comparing(lambda left, right: not _equal(left, right)),
-    "<": _comparing(lambda left, right: bool(left < right)),
-    "<=": _comparing(lambda left, right: bool(left <= right)),
-    ">": _comparing(lambda left, right: bool(left > right)),
-    ">=": _comparing(lambda left, right: bool(left >= right)),
+    "<": _ordering(operator.lt),
+    "<=": _ordering(operator.le),
+    ">": _ordering(operator.gt),
+    ">=": _ordering(operator.ge),
     "+": _sum,
     "-": _difference,
     "*": _product,

@@ -230,7 +230,11 @@ def find_function(name: str, arguments: Sequence[SqlType]) -> ResolvedFunction |
         return message
     call = function.call
     if function is _BUILT_IN.get(function.name) and function.name == "ROUND":
-        is_double = len(arguments) == 2 and not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)
+        is_integer = (
+            arguments[0].name == "INTEGER"
+            or msgspec.structs.replace(arguments[0], keeps_fractions=False) == BIGINT
+        )
+        is_double = len(arguments) == 2 and not is_integer
         call = numeric.with_near_halves(_ROUND_TO_DOUBLE if is_double else call)
     if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload

@@ -4,8 +4,8 @@
     True     5        5       1.5     Decimal  "a"     b"a"   date  time  datetime   list   dict dict
 
 ANY is the type of undeclared data, such as a JSON field found in a topic. Operations on ANY inspect each
-value at run time. A failed cast results in NULL, as in ksqlDB. Timestamps are in UTC, and numeric timestamps
-are in milliseconds.
+value at run time. `cast` returns None if it fails, and its caller reports that. Timestamps are in UTC, and
+numeric timestamps are in milliseconds.
 """
 
 from __future__ import annotations
@@ -59,6 +59,8 @@ class SqlType(msgspec.Struct, frozen=True):
     scale: int | None = None
     may_have_fractions: bool = False
     """Whether this BIGINT was inferred from the integers seen so far, so other values may be fractional."""
+    keeps_fractions: bool = False
+    """Whether this BIGINT is an undeclared number, whose quotients are not truncated."""
     is_from_text: bool = False
     """Whether this number, date or time was read from a CSV cell. It can then also be used as a string."""
     may_overflow: bool = False
@@ -80,6 +82,14 @@ class SqlType(msgspec.Struct, frozen=True):
     @property
     def is_number(self) -> bool:
         return self.name in NUMBERS
+
+    @property
+    def is_undeclared(self) -> bool:
+        """Whether a value of this type can be, or can contain, a number whose type no declaration states."""
+        if self.name in NESTED:
+            parts = [self.element] if self.element else [type for _, type in self.fields]
+            return not parts or any(part.is_undeclared for part in parts)
+        return self.name == ANY or self.keeps_fractions
 
     def contains(self, *names: str) -> bool:
         """Return whether this type, or any type nested in it, has one of the given names."""
@@ -243,7 +253,12 @@ def either(left: SqlType, right: SqlType) -> SqlType:
         return max(
             left,
             right,
-            key=lambda type: (NUMBERS.index(type.name), type.may_have_fractions, type.may_overflow),
+            key=lambda type: (
+                NUMBERS.index(type.name),
+                type.keeps_fractions,
+                type.may_have_fractions,
+                type.may_overflow,
+            ),
         )
     if left.name == right.name and left.name in ("ARRAY", "MAP"):
         return SqlType(left.name, either(left.element or UNKNOWN, right.element or UNKNOWN))

@@ -17,10 +17,10 @@ from streamlog.errors.wording import closest
 from streamlog.format.batch_columnar import COPY_PREFIX
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
+from streamlog.sql.columns.counted_casts import tried_columns
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
+from streamlog.sql.columns.rare_fields import find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.columns.untyped_fields import check_untyped_fields
 from streamlog.sql.columns.zoned_windows import event_time_check
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.lexer import error_at
@@ -218,8 +218,8 @@ class Planner:
         query = use.query or (query_of(before) if before is not None and before.query else None)
         is_stored = before is not None and before.query and topic.name in self.inputs(before)
         apply_output_types(topic, query, before if is_stored else None)
-        if use.query is not None:
-            check_untyped_fields(topic, source.alias or source.name, use.query)
+        if query is not None and "TRY_CAST" in text.upper():
+            topic.tried_columns = tried_columns(text, query)
         if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
             topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
         return known, topic
@@ -232,9 +232,10 @@ class Planner:
         """
         if entry.is_ksqldb is not None:
             return entry.is_ksqldb
-        return self._has_ksqldb_source(query_of(entry)) if entry.query else entry.names_format
+        return self.has_ksqldb_source(query_of(entry)) if entry.query else entry.names_format
 
-    def _has_ksqldb_source(self, query: syntax.Query) -> bool:
+    def has_ksqldb_source(self, query: syntax.Query) -> bool:
+        """Return whether a query reads a stream or table in ksqlDB's dialect."""
         entries = (self._catalogue.find(node.name) for node in sources_of(query) if not node.is_topic)
         return any(entry is not None and entry.create and self.is_ksqldb(entry) for entry in entries)
 
@@ -294,7 +295,7 @@ class Planner:
             is_ksqldb, options = self.is_ksqldb(stored), stored.options
             chosen = STANDARD if stored.rules == STANDARD else None
         else:
-            is_ksqldb = self._has_ksqldb_source(query) if rules is None else rules == KSQLDB
+            is_ksqldb = self.has_ksqldb_source(query) if rules is None else rules == KSQLDB
             chosen = rules or (None if is_ksqldb else STANDARD)
             options = QueryOptions(
                 is_earlier=stored is not None and stored.options.is_earlier and rules == KSQLDB,
@@ -421,6 +422,7 @@ class Planner:
             for name, side in reversed([*zip(names, sides, strict=True)])
         }
         sources = [side.source for side in sides]
+        query = _with_integer_division(query) if options.is_earlier else query
         self._prepare(text, query, sources, before)
         traits = StatementTraits(self._catalogue, None if use.is_new else before)
         query = traits.rewritten(
@@ -479,7 +481,6 @@ class Planner:
         if before is None:
             for source in sources:
                 find_other_spellings(text, source, query)
-                find_fractions(source, query)
             return
         if any(isinstance(item.expression, syntax.Star) for item in query.select):
             self._add_recent_fields(sources)
@@ -641,6 +642,19 @@ def _with_range_units(query: syntax.Query) -> syntax.Query:
 
     accepted: syntax.Query = changed(query, change)
     return accepted
+
+
+def _with_integer_division(query: syntax.Query) -> syntax.Query:
+    """Let a query that 0.4.0 stored divide undeclared integers as integers, because its keys and state rely on that."""
+
+    def change(node: syntax.Node) -> syntax.Node | None:
+        if not isinstance(node, syntax.Binary) or node.operator != "/":
+            return None
+        left, right = changed((node.left, node.right), change)
+        return replace(node, left=left, right=right, truncates=True)
+
+    divided: syntax.Query = changed(query, change)
+    return divided
 
 
 def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters) -> syntax.Query:

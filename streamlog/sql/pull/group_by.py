@@ -20,6 +20,8 @@ from streamlog.sql.columns.vectors import append_by_key
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
+from streamlog.sql.functions.fitting import comparable_column
+from streamlog.sql.functions.types import ANY, TEMPORAL
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.pull.row_order import InRowOrder
@@ -125,8 +127,8 @@ def _argument(rows: ExpressionEvaluator, call: AggregateCall, block: Block, coun
         is_numeric = representatives(column) is not column and not isinstance(column[0], str)
         if not is_numeric or _needs_conversion(call):
             given[number] = numbers_only(column, call.types[number])
-    if _skips_strings(call):
-        given[0] = [None if isinstance(value, str) else value for value in given[0]]
+    if _orders_others(call):
+        given[0] = comparable_column(given[0], call.types[0])
     if len(given) == 1:
         return given[0]
     if isinstance(call.aggregate, InRowOrder):  # It can keep NULL.
@@ -134,9 +136,9 @@ def _argument(rows: ExpressionEvaluator, call: AggregateCall, block: Block, coun
     return [None if None in row else row for row in zip(*given, strict=True)]
 
 
-def _skips_strings(call: AggregateCall) -> bool:
-    """Return whether an aggregate orders CSV dates or times. The topic warns about cells that remained strings."""
-    return call.about.compares and call.types[0].is_from_text and not call.takes_numbers
+def _orders_others(call: AggregateCall) -> bool:
+    """Return whether an aggregate orders dates, times or values of unknown type."""
+    return call.about.compares and call.types[0].name in (*TEMPORAL, ANY)
 
 
 def _needs_conversion(call: AggregateCall) -> bool:
@@ -264,7 +266,7 @@ class _Aggregation:
         arguments: dict[Any, _Argument] = {}
         for call, partials in zip(calls, self._partials, strict=True):
             if partials is not None:
-                conversions = call.takes_numbers, _needs_conversion(call), _skips_strings(call)
+                conversions = call.takes_numbers, _needs_conversion(call), _orders_others(call)
                 key = fingerprint(call.arguments), conversions
                 arguments.setdefault(key, _Argument(call)).users.append(partials)
         self.arguments = list(arguments.values())

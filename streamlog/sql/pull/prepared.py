@@ -15,6 +15,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.columns.time_strings import is_time_string
+from streamlog.sql.conversions import be_strict
 from streamlog.sql.declared.traits import Traits
 from streamlog.sql.functions.comparable_forms import is_other_spelling
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
@@ -75,6 +76,7 @@ class PreparedQueries:
         Raises:
             SqlError: The query is invalid or cannot be evaluated.
         """
+        be_strict(lambda: not self._context.planner.has_ksqldb_source(query))
         types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
         kind = (text, query.at, query.limit, query.offset, *types, *map(_form_of, parameters))
         try:

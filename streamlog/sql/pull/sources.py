@@ -29,7 +29,6 @@ from streamlog.sql.columns.ranges import END
 from streamlog.sql.columns.rare_fields import (
     NewFields,
     find_field,
-    find_fractions,
     find_other_spellings,
     find_unknown_column,
     has_star,
@@ -343,7 +342,6 @@ class Statement:
             )
             if isinstance(topic := self._sources[key][0], TopicSource):
                 find_other_spellings(self._text, topic, self._query)
-                find_fractions(topic, self._query)
                 check_local_times(topic, self._query)
                 topic.use_log_checks(partial(self._log_checks, topic.name))
                 check_mixed_zones(topic, self._query)

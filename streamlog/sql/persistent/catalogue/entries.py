@@ -43,6 +43,8 @@ STATUS_PREFIX: Final = "status:"
 
 _FROM_TEXT: Final = " FROM TEXT"
 """The suffix of an inferred type that was read from CSV."""
+_FROM_DATABASE: Final = " FROM DATABASE"
+"""The suffix of an inferred BIGINT that a database has declared."""
 
 
 class CatalogueEntry(msgspec.Struct):
@@ -155,19 +157,26 @@ def as_text(found: Found) -> str | dict[str, str]:
     """Convert an inferred schema to the form that a catalogue entry stores."""
     if isinstance(found, str):
         return found
-    return {
-        name: type_text(type, is_key=True) + _FROM_TEXT * type.is_from_text for name, type in found.items()
-    }
+    return {name: type_text(type, is_key=True) + _origin(type) for name, type in found.items()}
+
+
+def _origin(type: SqlType) -> str:
+    if type.is_from_text:
+        return _FROM_TEXT
+    return _FROM_DATABASE if type.may_have_fractions and not type.keeps_fractions else ""
 
 
 def from_text(found: str | dict[str, str]) -> Found:
     """Convert a schema stored in a catalogue entry back to an inferred schema."""
     if isinstance(found, str):
         return found
-    types = {name: type_of(parse_type(text.removesuffix(_FROM_TEXT))) for name, text in found.items()}
+    texts = {name: text.removesuffix(_FROM_TEXT).removesuffix(_FROM_DATABASE) for name, text in found.items()}
+    types = {name: type_of(parse_type(text)) for name, text in texts.items()}
     return {
         name: msgspec.structs.replace(
-            WHOLE if type == BIGINT else type, is_from_text=found[name].endswith(_FROM_TEXT)
+            WHOLE if type == BIGINT else type,
+            is_from_text=found[name].endswith(_FROM_TEXT),
+            keeps_fractions=found[name] == "BIGINT",
         )
         for name, type in types.items()
         if isinstance(type, SqlType)

@@ -17,9 +17,10 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import AggregateCall
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
+from streamlog.sql.functions.fitting import comparable_column
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
-from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
+from streamlog.sql.functions.types import ANY, DECIMAL, TEMPORAL, SqlType, text_of, widened
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.keys import KeyLayout
@@ -149,7 +150,9 @@ class GroupStates:
             if takes_numbers:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
             elif about.compares:  # Undeclared columns may hold values of other types.
-                columns[0] = list(conformed(columns[0], compared))
+                is_checked = compared.name == ANY or (compared.is_from_text and compared.name in TEMPORAL)
+                column = comparable_column(columns[0], compared) if is_checked else columns[0]
+                columns[0] = list(conformed(column, compared))
             if about.name == "STRING_AGG":
                 columns = [[None if value is None else text_of(value) for value in columns[0]]]
             elif not is_exact and not has_own_state:

@@ -34,6 +34,7 @@ from streamlog.sql.conversions import (
     IGNORED,
     Problem,
     Problems,
+    Reports,
     combined,
     null_warnings,
     report_nulls,
@@ -201,7 +202,7 @@ class QueryFaults(Faults):
             self._policy = ErrorPolicy("raise")
         self._skipped: Problems = {}
         self._has_letter_topic = False
-        self.nulls: Problems = {}
+        self.nulls = Reports(entry is not None and not (entry.is_ksqldb or entry.options.is_earlier))
         self._size_limit = size_limit
         self._bytes_max: dict[str, int] = {}
         """The last known limit of each topic whose records are checked before they are written."""
@@ -222,7 +223,7 @@ class QueryFaults(Faults):
         # Unlike a NULL, a changed value looks right to the sinks and consumers, which get no result's warnings.
         changed = {name: problem for name, problem in self.nulls.items() if name.startswith(CHANGED)}
         for warning in null_warnings(changed) if self._entry is not None else ():
-            pitfalls.warn("query-rounds-values", self.subject, warning.message, count=0)
+            pitfalls.warn("ksqldb-dialect", f"values of {self.subject}", warning.message, count=0)
 
     def watch_size(self, topic: str) -> bool:
         """Check a topic's records against its current limit from now on. Return False if that is so already."""

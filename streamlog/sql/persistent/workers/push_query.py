@@ -30,7 +30,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, follow
 from streamlog.sql.columns.rare_fields import with_rare_fields
-from streamlog.sql.conversions import Position, Problems, collecting
+from streamlog.sql.conversions import Position, Problems, Reports, collecting
 from streamlog.sql.declared.results import with_declared_types
 from streamlog.sql.declared.traits import Traits
 from streamlog.sql.functions.aggregates import AGGREGATES
@@ -118,7 +118,7 @@ class Changes(Rows):
     def _collecting(self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T, None, None]:
         following = self._following
         following.status = HEALTHY
-        following.nulls = {}
+        following.nulls = Reports()
         try:
             with collecting(following.nulls):
                 yield from items(following)
@@ -126,8 +126,8 @@ class Changes(Rows):
             if not following.is_closed:
                 raise
 
-    @property  # type: ignore[misc]
-    def warnings(self) -> tuple[ResultWarning, ...]:
+    @property
+    def warnings(self) -> tuple[ResultWarning, ...]:  # type: ignore[override]
         """The values that have become NULL and the records that have been skipped so far."""
         following = self._following
         problems = following.status.plus(QueryStatus(nulls=dict(following.nulls)))
@@ -150,7 +150,7 @@ class PushConsumers:
         self.is_closed = False
         self.status = HEALTHY
         """The problems of the query's application, if it has one."""
-        self.nulls: Problems = {}
+        self.nulls = Reports()
         self.notes: tuple[ResultWarning, ...] = ()
 
     def consumer(self, **options: Any) -> Consumer:
@@ -195,6 +195,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
 
         def follows(following: PushConsumers) -> Generator[Row, None, None]:
             source.read_with(following.consumer)
+            following.nulls.is_strict = not source.is_ksqldb
             with marking_zones(traits.result.has_times), closing(plain()) as blocks:
                 for block in blocks:
                     yield from _rows(columns, block, traits.result)
@@ -287,12 +288,14 @@ def _computed(
             following.status = following.status.plus(QueryStatus(skipped=skipped, nulls=nulls))
 
         faults = QueryFaults(memory, None, persistent.topics, count)
+        faults.nulls.is_strict = not persistent.is_ksqldb
         app = persistent.application(memory, NAME, target, exactly_once=False, hooks=Hooks(faults))
         parts = copying.parts(needs_all=persistent.needs_order)
         if len(persistent.topics) > 1:  # A join infers the partitioners of its inputs when it starts.
             parts = chain([next(parts)], parts)
         with opened(app.program) as engine, memory.consumer() as reading:
             results = Planner(memory, Catalogue(memory)).topic(NAME, target)
+            results.is_ksqldb = persistent.is_ksqldb
             partitions = [TopicPartition(NAME, number) for number in range(results.partitions)]
             reading.assign(partitions)
             reading.seek_to_beginning(partitions)

@@ -1,0 +1,64 @@
+"""Check the values that a calculation gets from a column, which can differ from the type of that column.
+
+An undeclared field, a cell of a CSV file and a record from another writer are selected as they were written. In a
+calculation, a string that holds a number counts as that number, and any other value of the wrong type is rejected.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import date, time
+from decimal import Decimal
+from typing import Final
+
+from streamlog.sql.conversions import TRY_CAST, is_counted, is_strict, reject
+from streamlog.sql.functions.types import DOUBLE, SqlType
+from streamlog.sql.provenance import locate
+from streamlog.sql.typedefs import Column, SqlValue
+
+_NUMBER: Final = re.compile(r"\s*[-+]?(?:(\d{1,100})|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?)\s*", re.ASCII)
+
+
+def fitted(value: SqlValue, type: SqlType, user: str) -> SqlValue:
+    """Return a value for a calculation with numbers, dates or times, depending on `type`.
+
+    Args:
+        value: The value as it was read.
+        type: The type that the calculation expects.
+        user: The column, operator or function, for the error message.
+
+    Raises:
+        SqlError: The value does not fit. Where such values count as NULL, the result is None instead.
+    """
+    if value is None or isinstance(value, (int, float, Decimal) if type.is_number else (date, time)):
+        return value
+    # The import of a file has already parsed the cells that are numbers in its notation.
+    is_text = isinstance(value, str) and type.is_number and not type.is_from_text
+    if is_text and is_strict() and (match := _NUMBER.fullmatch(value)):
+        return int(value) if match[1] else Decimal(value) if type.name == "DECIMAL" else float(value)
+    reject_value(user, value, "is not a number" if type.is_number else f"is not a {type}")
+    return None
+
+
+def reject_value(user: str, value: SqlValue, problem: str, advice: str = TRY_CAST) -> None:
+    """Call `conversions.reject` for one value of the current block."""
+    reject(user, 1, value, None if is_counted(user) else locate(value), problem, advice)
+
+
+def number_for(value: SqlValue, function: str) -> SqlValue:
+    """Return the argument of a numeric function as a number, if it is a string."""
+    return fitted(value, DOUBLE, function) if isinstance(value, str) else value
+
+
+def comparable_column(column: Column, type: SqlType) -> Column:
+    """Return the values for an aggregate that orders them, such as MAX, if their type is a time or unknown."""
+    kinds = set(map(_type_of, column))
+    if type.name == "ANY":
+        has_numbers = str in kinds and not kinds.isdisjoint((int, float, Decimal)) and is_strict()
+        return [number_for(value, "a minimum or maximum") for value in column] if has_numbers else column
+    if all(kind is _type_of(None) or issubclass(kind, (date, time)) for kind in kinds):
+        return column
+    return [fitted(value, type, "a minimum or maximum") for value in column]
+
+
+_type_of: Final = type

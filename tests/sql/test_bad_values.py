@@ -1,0 +1,222 @@
+"""A value that cannot be converted fails a pull query, and sets the record of a persistent query aside."""
+
+import json
+from decimal import Decimal
+
+import pytest
+
+from streamlog.errors import SqlError
+from tests.sql.typed_records import memory_cluster
+
+KSQLDB = "WITH (kafka_topic='items', value_format='JSON')"
+
+
+@pytest.fixture
+def cluster():
+    with memory_cluster() as cluster:
+        yield cluster
+
+
+def send(cluster, *values, key=None, topic="items"):
+    """Write a record for each value of `x`, past any checks of a declaration."""
+    if topic not in cluster.topics:
+        cluster.create_topic(topic, partitions=2)
+    with cluster.producer() as producer:
+        for value in values:
+            data = value if isinstance(value, bytes) else json.dumps({"g": "a", "x": value}).encode()
+            producer.send(topic, data, key=key, partition=1)
+
+
+def letters(cluster, name="result"):
+    topic = f"{name}-dead-letters"
+    return [record.value for record in cluster.topic(topic).read()] if topic in cluster.topics else []
+
+
+def undeclared(cluster):
+    send(cluster, 10, 2, "12 kg")
+
+
+def unsampled(cluster):
+    send(cluster, 10, 2, *[None] * 1_000, "12 kg")
+
+
+def created(cluster):
+    undeclared(cluster)
+    cluster.sql("CREATE STREAM items (g STRING, x INT)")
+
+
+SOURCES = [undeclared, unsampled, created]
+CALCULATIONS = {
+    "SUM(x)": 12,
+    "MAX(x)": 10,
+    "AVG(x)": 6,
+    "SUM(x + 1)": 14,
+    "SUM(-x)": -12,
+    "SUM(x % 3)": 3,
+    "SUM(x / 2)": 6,
+    "SUM(ABS(x))": 12,
+    "SUM(COALESCE(x, 0) * 2)": 24,
+    "SUM(CAST(x AS DOUBLE))": 12,
+    "COUNT_IF(x > 5)": 1,
+    "COUNT_IF(x BETWEEN 1 AND 5)": 1,
+}
+
+
+@pytest.mark.parametrize("calculation", CALCULATIONS)
+@pytest.mark.parametrize("source", SOURCES)
+def test_calculation_fails_and_names_the_record(cluster, source, calculation):
+    source(cluster)
+    with pytest.raises(SqlError, match=r"'12 kg' at offset \d+ of items, partition 1 .* TRY_CAST"):
+        cluster.sql(f"SELECT {calculation} FROM items")
+    tried = calculation.replace("x", "TRY_CAST(x AS INT)")
+    assert cluster.sql(f"SELECT {tried} FROM items")[0][0] == CALCULATIONS[calculation]
+
+
+@pytest.mark.parametrize("calculation", CALCULATIONS)
+@pytest.mark.parametrize("form", ["items", "(SELECT g, x FROM items)"])
+@pytest.mark.parametrize("source", [unsampled, created])
+def test_persistent_query_sets_the_record_aside(cluster, source, form, calculation):
+    source(cluster)
+    cluster.sql(f"CREATE TABLE result AS SELECT g, {calculation} AS v FROM {form} GROUP BY g")
+    assert [row.v for row in cluster.sql("SELECT v FROM result")] == [CALCULATIONS[calculation]]
+    assert letters(cluster) == [b'{"g": "a", "x": "12 kg"}']
+
+
+@pytest.mark.parametrize("source", SOURCES)
+def test_try_cast_keeps_the_record_of_a_persistent_query(cluster, source):
+    source(cluster)
+    cluster.sql("CREATE STREAM result AS SELECT g, TRY_CAST(x AS INT) AS v FROM items")
+    count = cluster.sql("SELECT COUNT(*) FROM items")[0][0]
+    assert cluster.sql("SELECT COUNT(*), SUM(v) FROM result")[0] == (count, 12)
+    assert not letters(cluster)
+
+
+@pytest.mark.parametrize("source", SOURCES)
+def test_selected_value_is_returned_as_written(cluster, source):
+    source(cluster)
+    rows = cluster.sql("SELECT x FROM items WHERE x IS NOT NULL AND x <> 2")
+    assert (list(rows), rows.warnings) == ([(10,), ("12 kg",)], ())
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT SUM(x) FROM items WHERE x <> '12 kg'",
+        "SELECT SUM(IF(x = '12 kg', 0, CAST(x AS INT))) FROM items",
+        "SELECT SUM(CASE WHEN x <> '12 kg' THEN x + 0 END) FROM items",
+        "SELECT SUM(COALESCE(IF(x = '12 kg', 0), x * 1)) FROM items",
+        "SELECT SUM(x) FROM items WHERE x <> '12 kg' AND x > 0",
+    ],
+)
+def test_value_that_a_condition_excludes_does_not_fail(cluster, query):
+    undeclared(cluster)
+    assert cluster.sql(query)[0][0] == 12
+
+
+@pytest.mark.parametrize("calculation", CALCULATIONS)
+@pytest.mark.parametrize("padding", [0, 1_000])
+def test_string_that_holds_a_number_counts_as_it(cluster, padding, calculation):
+    send(cluster, 2, *[None] * padding, "10")
+    query = f"SELECT g, {calculation} AS v FROM items GROUP BY g"
+    cluster.sql(f"CREATE TABLE result AS {query}")
+    for rows in cluster.sql(query), cluster.sql("SELECT * FROM result"):
+        assert list(rows) == [("a", CALCULATIONS[calculation])]
+
+
+@pytest.mark.parametrize("form", ["items", "(SELECT * FROM items)"])
+@pytest.mark.parametrize("calculation", ["SUM(CAST(x AS INT))", "MAX(CAST(x AS INT))"])
+def test_bad_row_of_a_table_can_be_corrected(cluster, form, calculation):
+    send(cluster, "5", key=b"p")
+    send(cluster, "1", key=b"q")
+    cluster.sql("CREATE TABLE items (k STRING PRIMARY KEY, g STRING, x STRING)")
+    cluster.sql(f"CREATE TABLE result AS SELECT g, COUNT(*) AS n, {calculation} AS v FROM {form} GROUP BY g")
+    for value in "many", "0":
+        cluster.sql("SELECT * FROM result")
+        send(cluster, value, key=b"p")
+    assert list(cluster.sql("SELECT * FROM result")) == [("a", 2, 1)]
+    assert letters(cluster)[0] == b'{"g": "a", "x": "many"}'
+
+
+@pytest.mark.parametrize(
+    ("type", "value", "written"), [("INT", 2.5, 2.5), ("DECIMAL(4, 1)", "2.25", Decimal("2.25"))]
+)
+def test_value_is_not_rounded_unless_it_is_cast(cluster, type, value, written):
+    send(cluster, 1, value)
+    cluster.sql(f"CREATE STREAM items (g STRING, x {type}); CREATE STREAM result AS SELECT x FROM items")
+    assert list(cluster.sql("SELECT x FROM items")) == [(1,), (written,)]
+    assert list(cluster.sql("SELECT CAST(x AS INT) FROM items")) == [(1,), (2,)]
+    assert list(cluster.sql("SELECT x FROM result")) == [(1,)] and len(letters(cluster)) == 1
+
+
+@pytest.mark.parametrize("statement", ["CREATE STREAM items (g STRING, x INT);", ""])
+def test_record_that_cannot_be_decoded_is_set_aside(cluster, statement):
+    send(cluster, 1, 2, b"{broken")
+    cluster.sql(f"{statement} CREATE STREAM result AS SELECT x FROM items")
+    assert list(cluster.sql("SELECT x FROM result")) == [(1,), (2,)]
+    assert letters(cluster) == [b"{broken"]
+
+
+def test_stored_sum_can_exceed_its_digits(cluster):
+    send(cluster, "9" * 38, "9" * 38)
+    cluster.sql("CREATE STREAM items (g STRING, x DECIMAL(38, 0))")
+    cluster.sql("CREATE TABLE result AS SELECT g, SUM(x) AS v FROM items GROUP BY g")
+    assert cluster.sql("SELECT v FROM result")[0][0] == 2 * int("9" * 38)
+
+
+def test_ksqldb_dialect_keeps_null(cluster):
+    send(cluster, 10, 2.5, "12 kg")
+    cluster.sql(f"CREATE STREAM s (g STRING, x INT) {KSQLDB}")
+    query = "SELECT x, CAST(g AS INT) AS y FROM s"
+    cluster.sql(f"CREATE STREAM result AS {query}")
+    for text in query, "SELECT * FROM result":
+        rows = cluster.sql(text)
+        assert list(rows) == [(10, None), (2, None), (None, None)] and rows.warnings
+    assert not letters(cluster)
+
+
+def test_push_query_fails_at_the_value(cluster):
+    undeclared(cluster)
+    with pytest.raises(SqlError, match="12 kg"):
+        list(cluster.sql("SELECT CAST(x AS INT) FROM items EMIT CHANGES LIMIT 3"))
+
+
+@pytest.mark.parametrize(
+    ("stored", "condition"),
+    [
+        ("01/25/2026", "x > '2026-01-01'"),
+        ("01/25/2026", "x BETWEEN '2026-01-01' AND '2026-02-01'"),
+        ("2026-01-25", "x > '01/01/2026'"),
+        ("01/25/2026", "x > CONCAT('2026-01-0', CAST(LEN(g) AS STRING))"),
+    ],
+)
+def test_dates_in_different_formats_have_no_order(cluster, stored, condition):
+    send(cluster, stored)
+    with pytest.raises(SqlError, match=r"'01/../2026'.*PARSE_DATE"):
+        cluster.sql(f"SELECT x FROM items WHERE {condition}")
+    assert not cluster.sql("SELECT x FROM items WHERE x = '2026-01-01' ORDER BY x")
+    assert cluster.sql("SELECT PARSE_DATE('01/25/2026', 'MM/dd/yyyy') > '2026-01-01'")[0][0]
+
+
+@pytest.mark.parametrize(
+    ("quotient", "expected"),
+    [
+        ("x / 4", 2.5),
+        ("25 / x", 2.5),
+        ("(x + 0) / 4", 2.5),
+        ("rowvalue['x'] / 4", 2.5),
+        ("TRANSFORM(ARRAY[rowvalue['x']], n => n / 4)[1]", 2.5),
+        ("x / (x - 10)", None),
+        ("CAST(x AS BIGINT) / 4", 2),
+        ("LEN(g) / 2", 0),
+        ("TRANSFORM(ARRAY[10], n => n / 4)[1]", 2),
+    ],
+)
+@pytest.mark.parametrize("other", [None, 0.5, "7"])
+def test_undeclared_number_keeps_its_fraction(cluster, other, quotient, expected):
+    send(cluster, 10)
+    query = f"SELECT {quotient} AS v FROM items WHERE rowoffset = 0"
+    cluster.sql(f"CREATE STREAM before AS {query}")
+    send(cluster, other)
+    cluster.sql(f"CREATE STREAM after AS {query}")
+    for text in query, "SELECT v FROM before", "SELECT v FROM after":
+        assert list(cluster.sql(text)) == [(expected,)], text
