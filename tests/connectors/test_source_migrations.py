@@ -82,14 +82,25 @@ def test_replaced_file_loses_a_column(cluster, tmp_path, format, second, is_lost
 
 @pytest.mark.parametrize("poll", ["id", "u"])
 @pytest.mark.parametrize(("change", "total"), [(RENAME, 11), ("ALTER TABLE t ADD m INT DEFAULT 1", 2)])
-def test_poll_warns_of_values_that_earlier_rows_lack(cluster, url, poll, change, total):
+def test_poll_starts_again_for_values_that_earlier_rows_lack(cluster, url, poll, change, total):
     options = {"table": "t", "poll": poll, "settle_ms": 0}
     connect(cluster, url, **options)
     run(url, change)
+    for _ in range(2):
+        connect(cluster, url, **options)
+        assert result(cluster, "SELECT SUM(m) FROM t") == (total, [])
+        assert len(list(cluster.topic("t").read())) == 4
+
+
+def test_poll_without_a_unique_key_stops_for_values_that_earlier_rows_lack(cluster, url):
+    options = {"table": "t", "poll": "id", "key": "c", "settle_ms": 0}
     connect(cluster, url, **options)
-    assert warned() == ["query-column-changed"]
+    run(url, RENAME, "INSERT INTO t VALUES (3, 'a', 7, 3)")
+    with pytest.raises(streamlog.errors.ConnectorError, match=r"column 'm' .* new topic, or add --append"):
+        connect(cluster, url, **options)
     connect(cluster, url, "fresh", **options)
-    assert result(cluster, "SELECT SUM(m) FROM fresh") == (total, [])
+    connect(cluster, url, append=True, **options)
+    assert [len(list(cluster.topic(name).read())) for name in ("t", "fresh")] == [3, 3]
 
 
 @pytest.mark.parametrize("change", ["ALTER TABLE t RENAME TO z", "DROP TABLE t"])

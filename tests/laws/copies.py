@@ -31,7 +31,6 @@ SOURCES = {
     "replaced_json": (connectors.files, {"paths": "in.json", "format": "json", "key": "id", "replace": True}),
     "table": (connectors.tables, {"url": URL, "table": "t"}),
     "poll": (polled_table, {"url": URL, "select": "t", "poll": "at", "settle_ms": 0}),
-    "poll_default_key": (connectors.query, {"url": URL, "select": "t", "column": "at", "settle_ms": 0}),
     "poll_select": (
         connectors.query,
         {"url": URL, "select": SELECT, "column": "at", "key": "id", "settle_ms": 0},
@@ -125,14 +124,7 @@ class Pipeline:
 
     def follow(self, warnings):
         """Apply the remedy of one warning, starting with those of the source."""
-        if message := warnings.get("query-key-not-unique"):
-            assert "into a new topic with key=['id']" in message
-            self.topic = "second"
-            self.options["key"] = ["id"]
-        elif message := warnings.get("import-misses-changes"):
-            assert "into a new topic with --table NAME (connectors.tables)" in message
-            self.topic, self.factory, self.options = "third", *SOURCES["table"]
-        elif message := warnings.get("import-keeps-old-rows"):
+        if message := warnings.get("import-keeps-old-rows"):
             assert "replace=True" in message
             self.topic = "second" if "new topic" in message else self.topic
             self.options["replace"] = True

@@ -19,8 +19,6 @@ from pathlib import Path
 import pytest
 
 from streamlog import Streams, col, connectors, sum_
-from streamlog.connectors.databases import missed_deletes
-from streamlog.connectors.databases.query_source import polled_table
 from streamlog.connectors.files import file_source
 from streamlog.errors import ConnectorError
 from tests.connectors.http_server import serving
@@ -33,10 +31,8 @@ from tests.laws.copies import (
     FRIDAY,
     MONDAY,
     SECOND_RUNS,
-    SELECT,
     SINKS,
     SOURCES,
-    THURSDAY,
     TUESDAY,
     URL,
     Pipeline,
@@ -48,17 +44,21 @@ from tests.laws.copies import (
     sink_for,
 )
 from tests.promises.archives import execute
-from tests.support import waiting
 
 
-@cells(source=SOURCES, sink=SINKS, second_run=SECOND_RUNS)
+def is_followed(source, second_run, **_):
+    """Return whether the source is meant to see the change. Polling asks for no deletes."""
+    return not (source.startswith("poll") and second_run.startswith("delete"))
+
+
+@cells(source=SOURCES, sink=SINKS, second_run=SECOND_RUNS, where=is_followed)
 def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source, sink, second_run):
     pipeline = Pipeline(cluster, source, sink)
     (rows, is_recreated) = second_run
     save(FIRST_ROWS)
     pipeline.run()
     assert pipeline.queried() == exported(sink, "first") == as_text(FIRST_ROWS)
-    assert named(warned).keys() <= {"query-key-not-unique"}
+    assert not named(warned)
     save(rows)
     if is_recreated:
         cluster.topic("first").delete()
@@ -67,52 +67,11 @@ def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source,
         copies = [pipeline.queried(), *([exported(sink, pipeline.topic)] if pipeline.sink else [])]
         warnings = named(warned)
         if all(copy == as_text(rows) for copy in copies):
-            assert warnings.keys() <= {*ABOUT_TYPES, "query-key-not-unique"}, "a false alarm"
+            assert warnings.keys() <= ABOUT_TYPES, "a false alarm"
             return
         assert warnings.keys() - ABOUT_TYPES, f"{copies} differ from the source without a warning"
         pipeline.follow(warnings)
     pytest.fail("the remedies did not correct the copy")
-
-
-POLLS = {
-    "serial": (connectors.query, {"select": "t"}),
-    "time": (polled_table, {"select": "t", "poll": "at"}),
-    "statement": (connectors.query, {"select": SELECT, "column": "at", "key": "id"}),
-    "two_columns": (connectors.query, {"select": "t", "column": "at", "key": ["n", "id"]}),
-}
-
-
-@cells(poll=POLLS, remedy={"append": "append", "tombstone": "tombstone"})
-def test_polling_reports_a_deleted_row_while_the_topic_has_it(cluster, warned, poll, remedy):
-    pipeline = Pipeline(cluster, (poll[0], {"url": URL, "settle_ms": 0, **poll[1]}))
-    for rows in (FIRST_ROWS, [(1, 10, THURSDAY), FIRST_ROWS[1]]):
-        save(rows)
-        pipeline.run()
-    assert not named(warned)
-    save([FIRST_ROWS[1], (3, 30, FRIDAY)])
-    for _ in range(2):
-        pipeline.run()
-        message = named(warned)["import-misses-changes"]
-        assert "keeps 1 row " in message and "append=True" in message
-    if remedy == "append":
-        pipeline.options["append"] = True
-    else:
-        deleted = next(record for record in cluster.topic("first").read() if b'"id":1,' in record.value)
-        with cluster.producer() as producer:
-            producer.send("first", None, key=deleted.key, partition=deleted.partition)
-    pipeline.run()
-
-
-def test_polling_that_keeps_running_reports_a_later_delete(cluster, warned, monkeypatch):
-    monkeypatch.setattr(missed_deletes, "INTERVAL_MS", 0)
-    save(FIRST_ROWS)
-    topic = cluster.create_topic("first", retention_ms=-1)
-    with connectors.Worker(cluster) as worker:
-        worker.source("in", connectors.query(URL, "t", settle_ms=0), to="first")
-        waiting.until(lambda: len(list(topic.read())) == 2)
-        execute("source.db", "DELETE FROM t WHERE id = 1")
-        waiting.until(lambda: "import-misses-changes" in named(warned))
-    warned.take()  # the logger may get the message after `named` has counted it
 
 
 def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(cluster):
@@ -121,16 +80,6 @@ def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(clus
         save(rows)
         Pipeline(cluster, (connectors.query, options)).run()
     assert len(list(cluster.topic("first").read())) == 3
-
-
-def test_rows_of_another_source_are_not_taken_for_deleted_ones(cluster):
-    save(FIRST_ROWS)
-    with connectors.Worker(cluster) as worker:
-        for number in (1, 2):
-            source = connectors.query(URL, f"{SELECT} WHERE id = {number}", settle_ms=0)
-            worker.source(f"shard-{number}", source, to="first")
-            worker.run(stop_at_end=True)
-    assert len(list(cluster.topic("first").read())) == 2
 
 
 @cells(
@@ -308,7 +257,7 @@ def test_column_that_nearly_names_a_field_fills_it(cluster, warned, source):
     topic = cluster.declare_topic("first", value=with_defaults("n_"), partitions=2, retention_ms=-1)
     save(FIRST_ROWS)
     Pipeline(cluster, source).run()
-    assert named(warned).keys() <= {"query-key-not-unique"}
+    assert not named(warned)
     assert sorted(record.value.n_ for record in topic.read()) == [10, 20]
 
 

@@ -4,26 +4,22 @@ import json
 import os
 import re
 import shutil
-from functools import partial
 from itertools import count, permutations
 from pathlib import Path
 
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.databases import missed_deletes
-from streamlog.connectors.databases.query_source import polled_table
 from streamlog.errors import ConnectorError
 from tests.connectors.importing import copy
 from tests.laws.cells import cells
 from tests.laws.copies import FILE_FORMATS, Pipeline, Row, as_text, exported, named
-from tests.promises.archives import execute
 from tests.support.extras import HAS_ARROW
 
 if HAS_ARROW:
     import pyarrow.parquet
 
-SELECTED_ON_KAFKA = ["test_dated_database_is_reported_if_it_repeats_rows"]
+SELECTED_ON_KAFKA = []
 ROWS = [(1, 10), (2, 20)]
 MANY_ROWS = [(number, 1) for number in range(1, 1201)]
 MODIFICATION_TIMES = count(1_700_000_000, 60)
@@ -276,101 +272,6 @@ def test_fresh_export_without_rows_is_no_warning(cluster, warned, newline, then)
     pipeline.run()
     assert len(list(cluster.topic("first").read())) == len(ROWS) + (then == "filled")
     assert not named(warned)
-
-
-def create_table(path, rows):
-    execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
-    execute(path, f"INSERT INTO t VALUES {', '.join(map(str, rows))}")
-
-
-@cells(
-    second={
-        "grown": [*ROWS, (3, 30)],
-        "new_ids": [(3, 30)],
-        "updated": [(1, 30), (2, 40)],
-        "shrunk": [(1, 30)],
-    },
-    route=axis("table", "all_tables", "poll"),
-    where=lambda second, route, **_: (second, route) != ("shrunk", "poll"),
-)
-def test_dated_database_is_reported_if_it_repeats_rows(cluster, warned, second, route):
-    def run(path, to, name):
-        url = f"sqlite:///{path}"
-        if route == "all_tables":
-            copy(cluster, connectors.tables(url), to=to, name=name)
-        else:
-            source = (
-                polled_table(url, "t", "n", settle_ms=0) if route == "poll" else connectors.tables(url, "t")
-            )
-            copy(cluster, source, to=f"{to}.t", name=name)
-
-    files = {"shop-2026-01-01.db": ROWS, "shop-2026-01-02.db": second}
-    for path, rows in files.items():
-        create_table(path, rows)
-        run(path, "dated", path)
-    if second == [(3, 30)]:
-        assert as_text(cluster.sql('SELECT id, n FROM "dated.t"')) == as_text(ROWS + second)
-        return
-    assert "to the same path" in named(warned)["import-starts-over"]
-    for path in files:
-        shutil.copy(path, "shop.db")
-        run("shop.db", "one_path", "path")
-        run(path, "one_name", "name")
-    for topic in ("one_path", "one_name"):
-        assert as_text(cluster.sql(f'SELECT id, n FROM "{topic}.t"')) == as_text(second)
-
-
-@cells(source={"table": connectors.tables, "poll": partial(connectors.query, settle_ms=0)})
-def test_stream_confirms_that_each_database_numbers_its_own_events(cluster, warned, source):
-    for day in (1, 2, 3):
-        path = f"2026-01-0{day}.db"
-        create_table(path, [(1, day)])
-        copy(cluster, source(f"sqlite:///{path}", "t"), name=path)
-        if day == 2:
-            assert "CREATE STREAM" in named(warned)["import-starts-over"]
-            cluster.sql("CREATE STREAM t (id INT, n INT)")
-    assert as_text(cluster.sql("SELECT id, n FROM t")) == as_text([(1, 1), (1, 2), (1, 3)])
-
-
-def polling(select="t", key="id"):
-    return connectors.query("sqlite:///a.db", select, column="n", key=key, settle_ms=0)
-
-
-@cells(select={"table": "t", "statement": "SELECT * FROM t"}, value={"earlier": 15, "equal": 20, "later": 25})
-def test_polling_reports_a_row_with_an_earlier_value(cluster, warned, select, value):
-    cluster.create_topic("t", partitions=2, retention_ms=-1)
-    create_table("a.db", ROWS)
-    copy(cluster, polling(select))
-    execute("a.db", f"INSERT INTO t VALUES (3, {value})")
-    copy(cluster, polling(select))
-    topic = "t"
-    if value < 20:
-        assert re.search("lacks 1 row .* new topic with --table", named(warned)["import-misses-changes"])
-        topic = "whole"
-        copy(cluster, connectors.tables("sqlite:///a.db", "t"), to=topic)
-    assert as_text(cluster.sql(f"SELECT id, n FROM {topic}")) == as_text([*ROWS, (3, value)])
-
-
-@cells(reason=axis("expired", "erased", "filtered", "shared_key", "just_inserted"))
-def test_other_rows_that_a_polled_topic_lacks_get_no_warning(cluster, monkeypatch, reason):
-    def read_keys_during_inserts(*arguments):
-        execute("a.db", "INSERT INTO t VALUES (4, 30), (5, 50)")
-        return read_keys(*arguments)
-
-    topic = cluster.create_topic("t", partitions=1, retention_ms=-1)
-    create_table("a.db", [*ROWS, (3, 30)])
-    source = polling("SELECT id / 2 AS id, n FROM t" if reason == "shared_key" else "t")
-    options = {"predicate": lambda record: record.key != b"1"} if reason == "filtered" else {}
-    copy(cluster, source, **options)
-    if reason == "expired":
-        topic[0].delete_records(1)
-    elif reason == "erased":
-        with cluster.producer() as producer:
-            producer.send("t", None, key=b"1")
-    elif reason == "just_inserted":
-        read_keys = missed_deletes.read_keys
-        monkeypatch.setattr(missed_deletes, "read_keys", read_keys_during_inserts)
-    copy(cluster, source, **options)
 
 
 @cells(

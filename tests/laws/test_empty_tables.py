@@ -6,7 +6,6 @@ from contextlib import closing
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.databases.table_source import named_table
 from streamlog.errors import ConnectorError
 from tests.laws.cells import cells
 
@@ -15,7 +14,7 @@ URL = "sqlite:///app.db"
 KEYS = {"integer": "PRIMARY KEY (id)", "composite": "PRIMARY KEY (id, note)", "none": "CHECK (true)"}
 SOURCES = {
     "tables": lambda name: connectors.tables(URL, name),
-    "polled": lambda name: named_table(URL, name),
+    "polled": lambda name: connectors.query(URL, name, key="id", settle_ms=0),
 }
 
 
@@ -43,7 +42,7 @@ def observed(cluster, name):
 
 
 @cells(key=KEYS, source=SOURCES, sample=6)
-def test_empty_table_has_its_columns(cluster, key, source, warned):
+def test_empty_table_has_its_columns(cluster, key, source):
     for name in ("filled", "empty"):
         execute("app.db", f"CREATE TABLE {name} (id INTEGER, note TEXT, day DATE, price REAL, {key})")
     row = "VALUES (1, 'a', '2026-01-05', 2.5)"
@@ -59,18 +58,16 @@ def test_empty_table_has_its_columns(cluster, key, source, warned):
     execute("app.db", f"INSERT INTO empty {row}")
     run(cluster, source, "empty")
     assert observed(cluster, "empty") == expected
-    assert all("[import-misses-changes]" in message for message in warned.take())
 
 
 @cells(key=KEYS, source=SOURCES, sample=6)
-def test_first_row_can_have_a_newer_column(cluster, key, source, warned):
+def test_first_row_can_have_a_newer_column(cluster, key, source):
     execute("app.db", f"CREATE TABLE t (id INTEGER, note TEXT, {key})")
     run(cluster, source, "t")
     execute("app.db", "ALTER TABLE t ADD COLUMN price REAL")
     execute("app.db", "INSERT INTO t VALUES (1, 'a', 2.5)")
     run(cluster, source, "t")
     assert execute("copy.db", "SELECT id, note, price FROM t") == [(1, "a", 2.5)]
-    assert all("[import-misses-changes]" in message for message in warned.take())
 
 
 @cells(source=SOURCES, sample=2)
@@ -83,5 +80,5 @@ def test_table_that_was_emptied_keeps_its_columns(cluster, source, warned):
     execute("app.db", "INSERT INTO t VALUES (2, 'b', '2026-01-05')")
     with pytest.raises(ConnectorError, match="has no column 'day'"):
         run(cluster, source, "t")
-    expected = "[import-misses-changes]", "[sink-table-incomplete]", "ADD COLUMN day DATE"
+    expected = "[sink-table-incomplete]", "ADD COLUMN day DATE"
     assert all(message.endswith(expected) for message in warned.take())

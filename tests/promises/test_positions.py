@@ -15,7 +15,7 @@ from uuid import UUID
 import pytest
 
 import streamlog
-from streamlog.connectors.running.positions import copy_position, paused_connectors, stored_positions
+from streamlog.connectors.running.positions import move_position, paused_connectors, stored_positions
 from streamlog.errors import ConnectorError
 from tests.promises import connectors
 from tests.promises.archives import archives, execute, extract, open_after
@@ -71,7 +71,7 @@ kill_after(output_file, "_write_durably")
 kill_after(output_file.OutputFile, "_commit")
 with open_after(1, sync="off") as cluster:
     if sys.argv[2] == "rename":
-        positions.copy_position(cluster, "lines", "renamed")
+        positions.move_position(cluster, "lines", "renamed")
     else:
         run(cluster, 1, sys.argv[2:])
 """
@@ -189,14 +189,16 @@ def test_kill_at_each_commit_of_a_database_sink_that_checks_its_earlier_keys(tmp
     assert steps > 2
 
 
-def test_kill_while_a_position_is_copied_to_a_new_name(restore):
+def test_kill_while_a_position_is_moved_to_a_new_name(restore):
     restore(OLDEST)
     assert is_killed(1, "rename")
     with open_after(1, sync="off") as cluster:
-        assert ("renamed", "lines") not in stored_positions(cluster)
-        copy_position(cluster, "lines", "renamed")
+        before = stored_positions(cluster)
+        assert ("renamed", "lines") not in before
+        move_position(cluster, "lines", "renamed")
         stored = stored_positions(cluster)
-        assert stored["renamed", "lines"] == stored["lines", "lines"] and not paused_connectors(cluster)
+        assert stored["renamed", "lines"] == before["lines", "lines"] and ("lines", "lines") not in stored
+        assert not paused_connectors(cluster)
 
 
 @pytest.mark.parametrize("release", [name for name in ARCHIVES if name not in (OLDEST, "816661c3")])

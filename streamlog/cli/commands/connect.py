@@ -90,8 +90,8 @@ COLLECTION_OBJECTS: Final = 100_000
 
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
-    "replace": "input files",
-    "append": "input files, --poll, a cluster to mirror, or a search index or webhook to write to",
+    "replace": "input files, or a database as the first endpoint",
+    "append": "input files, a database to read, a cluster to mirror, or a search index or webhook to write to",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
     "line_time": "input files",
@@ -207,13 +207,15 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--replace",
         action="store_true",
-        help="the input files are the whole table: update the rows that have changed, and delete missing ones",
+        help="the input files are the whole table: update the rows that have changed, and delete missing ones; "
+        "a SQLite file is the database that was imported from another path",
     )
     parser.add_argument(
         "--append",
         action="store_true",
-        help="each input file has only new rows or corrections by --key, even under an earlier name; with "
-        "--poll, a search index or a webhook, the copy may keep rows that its source no longer has; "
+        help="each input file has only new rows or corrections by --key, even under an earlier name; a SQLite file "
+        "is another database than those imported before; with --poll, a search index "
+        "or a webhook, the copy may keep rows that its source no longer has; "
         "from kafka://, the topic may have records of its own",
     )
     parser.add_argument(
@@ -471,10 +473,13 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")):
             options = {"items": arguments.items, "id": arguments.id}
+        is_database = "://" in source and endpoints.takes(source, "settle_ms", is_source=True)
         if arguments.append and (
-            "poll" in options or source.startswith(KAFKA) or endpoints.takes(target, "append")
+            is_database or source.startswith(KAFKA) or endpoints.takes(target, "append")
         ):
             options["append"] = True
+        if arguments.replace and is_database:
+            options["replace"] = True
         if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):
             options["exclude"] = arguments.exclude
         if arguments.include_keys is not None and endpoints.takes(target, "include_keys"):

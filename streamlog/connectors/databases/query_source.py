@@ -5,11 +5,12 @@
 A transaction that commits late can add a row with a lower value than rows that are already visible. END is
 therefore the maximum that was visible `settle_ms` ago. All lower values have been committed since, unless a
 transaction took longer than that. On PostgreSQL the source also waits for such transactions; on MySQL their rows
-are never read. An update is copied only if it increases the column. Deletes are only reported; see `missed_deletes.py`.
+are never read. An update is copied only if it increases the column, and a delete never.
 
 Several rows may have the same value, and more may be added with it later. The position therefore also holds a
 digest of each copied row whose value equals `after`; see `seen_rows.py`. Only the database compares values,
-because its collation may differ from Python's. No transaction stays open while a batch is delivered.
+because its collation may differ from Python's. Rows whose column is NULL have digests too. No transaction stays open
+while a batch is delivered.
 
 On MySQL, an expression may depend on the session's time zone, so a position in computed rows is valid only at the
 UTC offset at which they were read. It stores that offset; a position without one was read in UTC.
@@ -17,8 +18,9 @@ UTC offset at which they were read. It stores that offset; a position without on
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -28,23 +30,23 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.dated_snapshots import PolledSnapshot
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.missed_deletes import MissedDeletes
 from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.seen_rows import SeenRows
 from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
 from streamlog.connectors.databases.sql_types import sa
+from streamlog.connectors.databases.sqlite_files import is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
+from streamlog.connectors.databases.topic_rows import TopicRows
 from streamlog.connectors.running.connector import IS_STOPPING
-from streamlog.connectors.running.destination import TABLE_TOPIC
+from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.row_descriptions import described_rows, source_table
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import DATES, native_headers
 from streamlog.record import Record
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime
 from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER
 
@@ -60,6 +62,8 @@ WRITER_POLLS_MAX: Final = 100
 """After this many checks of an open transaction, the source warns and reports that it has no data."""
 ID: Final = "id"
 UTC_OFFSET: Final = "utc_offset_minutes"
+_NULL_FIELD: Final = re.compile(rb',"[^"]*":null')
+"""Digests of rows without a value omit such fields, so that a new, empty column does not make the rows new."""
 
 _Row = tuple[bytes | None, bytes]
 """A record's key and value."""
@@ -82,6 +86,7 @@ def query(
     settle_ms: Duration = SETTLE_MS,
     exclude: str | Iterable[str] | None = None,
     append: bool = False,
+    replace: bool = False,
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
@@ -90,13 +95,14 @@ def query(
         select: A table name, optionally with its schema, or a SELECT statement.
         column: A column whose value never decreases from one new row to the next, such as a serial ID or a
             modification time.
-        key: The column, or list of columns, to use as the record key. Defaults to `column`, with a warning if
-            that may not identify a row.
+        key: The column, or list of columns, to use as the record key. Defaults to `column`, which must
+            then identify a row.
         settle_ms: The longest time that a transaction writing these rows may take, in milliseconds. On
             PostgreSQL, the source waits for longer ones too.
         exclude: The column, or list of columns, to leave out.
-        append: Whether the topic is meant to keep the rows that are deleted from the database. Otherwise the
-            source warns of them.
+        append: Whether the rows are only ever added to the topic. They are then not read again when they gain a
+            column, and may repeat the keys of another SQLite file.
+        replace: Whether a SQLite file is the database that has filled the topic from another path.
 
     Raises:
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
@@ -112,7 +118,7 @@ def query(
         [key] if key and isinstance(key, str) else list(key or ()),
         in_unit_of("settle_ms", settle_ms),
         excluded=ExcludedColumns(exclude),
-        append=append,
+        is_same=is_same_database(replace, append),
     )
 
 
@@ -125,6 +131,7 @@ def polled_table(
     settle_ms: Duration = SETTLE_MS,
     exclude: str | Iterable[str] | None = None,
     append: bool = False,
+    replace: bool = False,
 ) -> QuerySource:
     """Create the source for an endpoint with the option `poll`. The key defaults to the table's primary key."""
     if table == "*" or isinstance(table, list):
@@ -138,7 +145,7 @@ def polled_table(
         in_unit_of("settle_ms", settle_ms),
         stores_column=True,
         excluded=ExcludedColumns(exclude),
-        append=append,
+        is_same=is_same_database(replace, append),
     )
 
 
@@ -156,11 +163,12 @@ class QuerySource(Source):
         settle_ms: int,
         stores_column: bool = False,
         excluded: ExcludedColumns = NO_COLUMNS,
-        append: bool = False,
+        is_same: bool | None = None,
     ) -> None:
         """Create the source. A `key` of None selects the primary key, and an empty one selects `column`."""
         self._excluded = excluded
-        self._append = append
+        self._is_same = is_same
+        """The result of `is_same_database`. It is False with `append`."""
         self._stored = {"column": column.lower()} if stores_column else {}
         """Extra fields of the position. Commands that poll different columns have the same connector name."""
         self._database = database
@@ -183,19 +191,21 @@ class QuerySource(Source):
             reader = _Reader(
                 self._database, self._select, self._column, self._key, position or {}, self._excluded
             )
-            deletes = None
-            if self.destination is not None and not self._append:
-                deletes = MissedDeletes(
-                    self.destination, reader.count_rows, reader.count_passed_keys, runtime.clock.monotonic_ms
-                )
+            is_first = not position
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
                 if self.destination is not None:
+                    if not self.destination.is_transformed:
+                        reader.check_default_key(None if is_first else [])
+                    if is_first:
+                        self._join_other_files(self.destination, reader)
                     self.destination.describe(self.destination.topic, reader.description)
                     if position and not reader.copied_columns:
                         reader.copied_columns = self.destination.written_columns()
-                reader.check_new_columns()
+                is_first = False
+                if self._is_same is not False and reader.restart_for_new_column():
+                    end = reader.end()
                 if end is None and self.destination is not None and reader.description is not None:
                     table = source_table(reader.types, reader.description)
                     self.destination.describe_tables(self.destination.topic, [table])
@@ -214,28 +224,25 @@ class QuerySource(Source):
                     if polls >= WRITER_POLLS_MAX or IS_STOPPING.get()():
                         yield [], reader.position() | self._stored
                     pause.wait(WRITER_POLL_MS)
-                snapshot = None if end is None else self._snapshot_check(reader)
                 is_idle = True
                 for records in reader.batches(end):
                     is_idle = False
                     if self.destination is not None and not self.destination.is_transformed:
                         reader.check_default_key(records)
-                    if snapshot is not None:
-                        snapshot.check(records)
                     yield records, reader.position() | self._stored
-                if deletes is not None:
-                    deletes.after_poll(is_idle)
                 if is_idle:
                     yield [], reader.position() | self._stored
         finally:
             self._database.close()
 
-    def _snapshot_check(self, reader: _Reader) -> PolledSnapshot | None:
-        """Return the check for a table's first rows, unless the user has chosen a key that may repeat."""
+    def _join_other_files(self, destination: Destination, reader: _Reader) -> None:
+        """Check the keys before the first poll, unless the user has chosen a key that may repeat."""
         rows = reader.description
-        if self.destination is None or rows is None or rows.location is None or reader.position():
-            return None
-        return PolledSnapshot(self.destination, rows.location[0]) if rows.kind or not self._key else None
+        if rows is not None and rows.location is not None and (rows.kind or not self._key):
+            with closing(TopicRows(destination, destination.topic)) as stored:
+                join_other_files(
+                    destination, destination.topic, stored, rows.location, reader.keys, self._is_same
+                )
 
 
 class _Reader:
@@ -268,10 +275,14 @@ class _Reader:
         self._column = sa.column(column)
         self._key = key or [column]
         self._after = position.get("after")
-        self._seen = SeenRows.from_position(position)
+        self._seen = SeenRows(position)
         """The copied rows whose value equals `_after`. If it is empty, they all count as copied."""
         self._count: int | None = None
         """The number of rows with that value when they were last read."""
+        self._nulls = SeenRows(position, "null")
+        """The copied rows whose column is NULL."""
+        self._null_count: int | None = None
+        self._has_logged_grant = False
         self._is_unique = column.lower() == ID
         self._is_statement = not is_table_name(select)
         """Whether the rows come from a statement, whose expressions may differ each time they are read."""
@@ -290,11 +301,6 @@ class _Reader:
                     self._table_name = table.name
                     self._primary_key = keys
                     self._key = keys if key is None and keys else self._key
-                    if self._dialect.hides_rows(connection, self._from):
-                        message = (
-                            "row-level security applies, so only the rows that this role may see are copied"
-                        )
-                        pitfalls.warn("query-lacks-privilege", self._subject, message, count=0)
                     self._is_unique = keys == [column] if keys else self._is_unique
                     self._is_serial = [name.lower() for name in keys] == [column.lower()]
                     is_computed = database.has_session_offset and (
@@ -306,23 +312,19 @@ class _Reader:
             else:  # the statement may end in a comment
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
             self._invisible = self._dialect.invisible_columns(connection, self._from, [column, *self._key])
-            if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
-                message = f"rows whose {column!r} is NULL are not copied"
-                pitfalls.warn("query-skips-null", self._subject, message, count=0)
         if is_computed and database.has_session_offset:
             database.fixed_minutes = position.get(UTC_OFFSET, 0)
 
     def position(self) -> dict[str, Any]:
         """Return the position after the last batch."""
-        if self._after is None:
-            return {}
-        needs_digests = len(self._seen) > 1 or not self._is_unique
-        minutes = self._database.fixed_minutes
-        return {
-            "after": self._after,
-            **({UTC_OFFSET: minutes} if minutes else {}),
-            **(self._seen.fields() if needs_digests else {}),
-        }
+        position: dict[str, Any] = {**self._nulls.fields()}
+        if self._after is not None:
+            position["after"] = self._after
+            if len(self._seen) > 1 or not self._is_unique:
+                position |= self._seen.fields()
+        if position and self._database.fixed_minutes:
+            position[UTC_OFFSET] = self._database.fixed_minutes
+        return position
 
     def follow_time_zone(self) -> None:
         """Adopt the UTC offset of a MySQL server, unless the position would then select other rows."""
@@ -372,8 +374,13 @@ class _Reader:
         """Return the column's maximum value, or `None` if no value is greater than the position."""
         with self._database.transaction() as connection:
             end = _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
-            if end is not None or not self._types:
-                types = self._dialect.column_types(connection, self._from, self._invisible)
+            if self._table_name:
+                self._dialect.check_visible(connection, self._from)
+            types = self._dialect.column_types(connection, self._from, self._invisible)
+            if (
+                end is not None
+                or self._excluded.without(types, self._table_name).keys() != self._types.keys()
+            ):
                 self._excluded.check_found([(self._table_name, types)])
                 self._excluded.check_needed([self._name, *self._key], self._table_name)
                 self._types = self._excluded.without(types, self._table_name)
@@ -419,60 +426,39 @@ class _Reader:
         found = [as_key(tuple(row)) for row in sample if None not in row]
         return msgspec.structs.replace(rows, has_row_keys=len(set(found)) == len(found))
 
-    def check_default_key(self, records: list[Record]) -> None:
-        """Warn if the key is the polled column only by default, and that may not identify a row."""
+    def check_default_key(self, records: list[Record] | None) -> None:
+        """Raise `ConnectorError` if the key is the polled column only by default, and that does not identify a row.
+
+        Args:
+            records: The next batch, or None to check all rows.
+        """
         is_table = self.description is not None and self.description.kind is not None
         if not self._has_default_key or self._key != [self._name] or is_table:
             return
-        if (
-            self._may_key_change()
-            or len(self._seen) > 1
-            or len({record.key for record in records}) < len(records)
-        ):
-            message = (
-                f"the key defaults to {self._name!r}, so rows with equal values replace each other in a database or "
-                "search sink, and an updated row appears twice"
-            )
-            remedy = f"Poll into a new topic with key={self._primary_key}, or confirm with key={self._name!r}"
-            pitfalls.warn(
-                "query-key-not-unique",
-                self._subject,
-                message,
-                count=0,
-                remedy=remedy if self._primary_key else None,
-            )
-
-    def _may_key_change(self) -> bool:
-        """Return whether the key is the polled column, and an update probably increases it."""
+        # An update probably increases such a column, and so would give the row a second key.
         may_change = not self._is_unique and (self._primary_key or self._types.get(self._name) in DATES)
-        return self._key == [self._name] and bool(may_change)
+        if records is None:
+            repeated = self._query(sa.literal_column("1")).group_by(self._column).having(sa.func.count() > 1)
+            with self._database.transaction() as connection:
+                is_repeated = bool(connection.scalar(repeated.limit(1)))
+        else:
+            is_repeated = max(len(self._seen), len(self._nulls)) > 1
+            is_repeated |= len({record.key for record in records}) < len(records)
+        if may_change or is_repeated:
+            raise ConnectorError(
+                f"the key of {self._subject} would be {self._name!r}, which does not identify a row. Set key="
+                f"{self._primary_key or 'COLUMNS'} (--key), and use a new topic if this one has rows. To keep that "
+                f"key, set key={self._name!r}"
+            )
 
-    def count_rows(self) -> int | None:
-        """Return the number of rows that may have been copied, or None if the user wants a key for each version."""
-        if self._after is None or (self._may_key_change() and not self._has_default_key):
-            return None
-        # A row past the position may be an updated one, unless the column is its key.
-        is_copied = self._column.is_not(None)
-        if self._key == [self._name]:
-            is_copied = self._column <= self._database.literal(self._after)
-        with self._database.transaction() as connection:
-            return int(connection.scalar(self._query(sa.func.count(), is_copied)))
-
-    def count_passed_keys(self) -> int:
-        """Return the number of keys that later polls will not read, or 0 if that is unknown."""
-        rows = self.description
-        if rows is None or not (rows.kind or rows.has_row_keys):
-            return 0
-        keys = [sa.column(name) for name in rows.key_columns]
-        is_passed = self._column <= self._database.literal(self._after)
-        passed = (
-            sa.select(*keys).select_from(self._from).where(is_passed, *(key.is_not(None) for key in keys))
-        )
-        with self._database.transaction() as connection:
-            count = connection.scalar(sa.select(sa.func.count()).select_from(passed.distinct().subquery()))
-            equal_count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
-        # The next poll still finds a row that was just added with the position's own value.
-        return int(count) if equal_count == self._count else 0
+    def keys(self) -> Iterator[bytes | None]:
+        """Yield the record key of every row."""
+        with (
+            self._database.transaction() as connection,
+            connection.execute(self._rows(), execution_options={"yield_per": ROWS_MAX}) as result,
+        ):
+            for page in result.partitions():
+                yield from (key for key, _ in self._encoded(list(result.keys()), page))
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""
@@ -482,42 +468,53 @@ class _Reader:
             self._writers = {name: pid for name, pid in self._writers.items() if name in still_open}
         return list(self._writers.values())
 
-    def check_new_columns(self) -> None:
-        """Warn of each new column that has values in rows that will not be copied again."""
+    def restart_for_new_column(self) -> bool:
+        """Start again if a new column has values in rows that were copied without it, and return whether one has.
+
+        Raises:
+            ConnectorError: The key does not identify a row, so the rows would be in the topic twice.
+        """
         before, self.copied_columns = self.copied_columns, set(self._types)
         if not before or self._after is None:
-            return
+            return False
         for name in sorted(self.copied_columns - before):
             after = self._database.literal(self._after)
-            rereads_equal_rows = len(self._seen) > 1 or not (self._is_unique or self._is_statement)
-            is_final = self._column < after if rereads_equal_rows else self._column <= after
-            filled = self._query(sa.literal_column("1"), is_final, sa.column(name).is_not(None))
+            filled = self._query(sa.literal_column("1"), self._column <= after, sa.column(name).is_not(None))
             with self._database.transaction() as connection:
-                if connection.scalar(filled.limit(1)):
-                    message = "it was added or renamed, so rows that were copied earlier lack its values"
-                    subject = f"column {name!r} of {self._subject}"
-                    pitfalls.warn("query-column-changed", subject, message, count=0)
+                if not connection.scalar(filled.limit(1)):
+                    continue
+            if self.description is None or not (self.description.kind or self.description.has_row_keys):
+                raise ConnectorError(
+                    f"column {name!r} of {self._subject} was added or renamed, and the rows that were copied without "
+                    "it have no unique key to be replaced by. Poll into a new topic, or add --append (append=True) "
+                    "to leave them as they are"
+                )
+            self._after, self._seen = None, SeenRows({})
+            return True
+        return False
 
     def _check_reuse(self, connection: Any, after: int) -> None:
-        """Warn if the table's next ID may be one that the position has passed."""
-        highest = connection.scalar(self._query(sa.func.max(self._column)))
-        if type(highest) is int and highest < after:
-            last_id = self._dialect.last_id(connection, self._from, self._name)
-            if last_id is not None and last_id < after:
-                message = (
-                    f"the highest {self._name!r} is {highest}, but the position is {after}; new rows up to "
-                    "that value are not copied"
-                )
-                pitfalls.warn("query-ids-reused", self._subject, message, count=0)
-            elif grant := self._dialect.missing_grant(connection, self._from, self._name):
-                message = (
-                    f"the highest {self._name!r} is {highest}, but the position is {after}, and the role lacks the "
-                    "privilege to check whether IDs are reused"
-                )
-                pitfalls.warn("query-ids-reused", self._subject, message, count=0, remedy=f"Run {grant}")
+        """Raise `ConnectorError` if the table's next ID is one that the position has passed."""
+        highest = connection.scalar(self._query(sa.func.max(self._column))) or 0
+        if type(highest) is not int or highest >= after:
+            return
+        last_id = self._dialect.last_id(connection, self._from, self._name)
+        if last_id is not None and last_id < after:
+            raise ConnectorError(
+                f"the next {self._name!r} of {self._subject} is {max(highest, last_id) + 1}, but the position is "
+                f"{after}, so new rows would be skipped. Import the table into a new topic with --table NAME "
+                "(connectors.tables), or reset the connector"
+            )
+        if not self._has_logged_grant and (
+            grant := self._dialect.missing_grant(connection, self._from, self._name)
+        ):
+            self._has_logged_grant = True
+            message = "%s: the role cannot check whether deleted IDs are reused; run %s"
+            Logger("streamlog.connectors").log(WARNING, message, self._subject, grant)
 
     def batches(self, end: Any) -> Iterator[list[Record]]:
-        """Yield the rows that were added at the position's value, then those up to and including `end`."""
+        """Yield the new rows without a value, those at the position's value, and those up to and including `end`."""
+        yield from self._null_batches(is_advancing=end is not None)
         if self._after is not None and self._has_new_equal_rows(is_advancing=end is not None):
             with self._equal_rows(self._after) as pages:
                 yield from self._unseen(pages, [])
@@ -539,20 +536,28 @@ class _Reader:
                 )
             with self._equal_rows(bound) as pages:
                 self._after = bound
-                self._seen = SeenRows()
+                self._seen = SeenRows({})
                 yield from self._unseen(pages, rows)
+
+    def _null_batches(self, is_advancing: bool) -> Iterator[list[Record]]:
+        """Yield the rows whose column is NULL and that have not been copied."""
+        with self._database.transaction() as connection:
+            count = connection.scalar(self._query(sa.func.count(), self._equals(None)))
+        previous, self._null_count = self._null_count, count
+        # The count stays equal if one row is added while another gets a value.
+        if (count or self._nulls) and (count != previous or is_advancing):
+            with self._equal_rows(None) as pages:
+                is_new = self._nulls.matcher()
+                for page in pages:
+                    if rows := [row for row in page if is_new(_NULL_FIELD.sub(b"", row[1]))]:
+                        yield self._records(rows)
+            self._nulls.drop_unmatched()
 
     def _has_new_equal_rows(self, is_advancing: bool) -> bool:
         """Return whether the rows with the position's value must be read again."""
         with self._database.transaction() as connection:
             count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
         previous, self._count = self._count, count
-        if not self._seen and count > 1 and count != previous:
-            message = (
-                f"{count} rows have the value {self._after!r} in column {self._name!r}, and the stored position "
-                "counts all of them as copied"
-            )
-            pitfalls.warn("query-skips-equal-rows", self._subject, message, count=0)
         is_same_row = count == len(self._seen) == 1 and (self._is_unique or self._is_statement)
         if not self._seen or is_same_row:
             return False
@@ -573,7 +578,8 @@ class _Reader:
                     f"more than {EQUAL_ROWS_MAX:,} rows have the value {value!r} in column {self._name!r}; "
                     "use a column with fewer equal values"
                 )
-            self._count = count
+            if value is not None:
+                self._count = count
             spool.seek(0)
             yield (msgspec.msgpack.decode(spool.read(size), type=list[_Row]) for size in sizes)
 
@@ -586,14 +592,17 @@ class _Reader:
     def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
         """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""
         is_new = self._seen.matcher()
-        headers = native_headers(self._types)
         for page in pages:
             rows += [row for row in page if is_new(row[1])]
             if rows:
-                yield [Record(key=key, value=value, headers=headers) for key, value in rows]
+                yield self._records(rows)
                 rows = []
         if rows:
-            yield [Record(key=key, value=value, headers=headers) for key, value in rows]
+            yield self._records(rows)
+
+    def _records(self, rows: list[_Row]) -> list[Record]:
+        headers = native_headers(self._types)
+        return [Record(key=key, value=value, headers=headers) for key, value in rows]
 
     def _encoded(self, names: list[str], rows: list[Any]) -> list[_Row]:
         if not rows:
@@ -628,7 +637,7 @@ class _Reader:
         )
 
     def _equals(self, value: Any) -> Any:
-        return self._column == self._database.literal(value)
+        return self._column.is_(None) if value is None else self._column == self._database.literal(value)
 
 
 def _index_of(names: list[str], name: str) -> int:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import re
+import struct
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -38,6 +39,8 @@ _MYSQL_TYPES: Final = {
 """The type for each code of the client protocol. Text and binary columns share their codes."""
 _MYSQL_BOOLEAN: Final = (1, 1)
 """The code and width of TINYINT(1), for which BOOLEAN is a synonym."""
+_MYSQL_FLOAT: Final = 4
+_SINGLE: Final = struct.Struct("<f")
 _ADDRESS_OPTIONS: Final = ("host", "port", "dbname", "service", "unix_socket")
 _PARTITIONS: Final = "SELECT relname FROM pg_class WHERE relispartition AND pg_table_is_visible(oid)"
 _WRITERS: Final = """
@@ -102,6 +105,10 @@ class SourceDialect:
         """Return those of the needed columns that `SELECT *` omits."""
         return []
 
+    def rounded_columns(self, connection: Any, table: Any) -> list[str]:
+        """Return the 32-bit float columns of which the server sends too few digits."""
+        return []
+
     @contextmanager
     def snapshot(self, connection: Any, table: Any) -> Iterator[Any]:
         """Yield a table or a copy of it, which can be read slowly without blocking the application."""
@@ -111,9 +118,8 @@ class SourceDialect:
         """Return the statement that grants the privilege which `last_id` lacks, if any."""
         return None
 
-    def hides_rows(self, connection: Any, table: Any) -> bool:
-        """Return whether row-level security limits what the user reads from a table."""
-        return False
+    def check_visible(self, connection: Any, table: Any) -> None:
+        """Raise `ConnectorError` if row-level security limits what the user reads from a table."""
 
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:
         raise NotImplementedError
@@ -193,6 +199,9 @@ class _Sqlite(SourceDialect):
         execute_raw("DROP TABLE temp.streamlog_rows", connection)  # after an error, the connection is closed
 
     def last_id(self, connection: Any, table: Any, column: str) -> Any:
+        is_generated = "SELECT 1 FROM pragma_table_info(:name) WHERE pk AND upper(type) = 'INTEGER'"
+        if not self._database.catalog(connection, is_generated, table).scalar():
+            return None
         if not sa.inspect(connection).has_table("sqlite_sequence"):
             return 0
         query = "SELECT seq FROM sqlite_sequence WHERE name = :name COLLATE NOCASE"
@@ -230,9 +239,13 @@ class _PostgreSql(SourceDialect):
         grant: str | None = self._database.catalog(connection, query, table, column).scalar()
         return grant
 
-    def hides_rows(self, connection: Any, table: Any) -> bool:
-        query = "SELECT row_security_active(CAST(:qualified AS text))"
-        return bool(self._database.catalog(connection, query, table).scalar())
+    def check_visible(self, connection: Any, table: Any) -> None:
+        query = "SELECT quote_ident(current_user) WHERE row_security_active(CAST(:qualified AS text))"
+        if role := self._database.catalog(connection, query, table).scalar():
+            raise ConnectorError(
+                f"row-level security may hide rows of {table.fullname}. Run ALTER ROLE {role} BYPASSRLS, or poll "
+                f"a statement such as SELECT * FROM {table.fullname} if the visible rows are enough"
+            )
 
     def writers(self, connection: Any, end: Any, kind: str | None) -> dict[str, int | None]:
         # now() is the start of a transaction, even if it writes much later. Local time is at least UTC-12.
@@ -270,6 +283,10 @@ class _MySql(SourceDialect):
         wanted = set(map(str.lower, needed))
         return [sa.column(name) for name in names if name.lower() in wanted]
 
+    def rounded_columns(self, connection: Any, table: Any) -> list[str]:
+        with connection.execute(sa.select(sa.text("*")).select_from(table).limit(0)) as result:
+            return [column[0] for column in result.cursor.description if column[1] == _MYSQL_FLOAT]
+
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:
         return "boolean" if (code, precision) == _MYSQL_BOOLEAN else _MYSQL_TYPES.get(code)
 
@@ -298,6 +315,15 @@ def correct_types(types: dict[str, str | None], names: list[str], rows: list[Any
             type(row[index]) is int and row[index] not in (0, 1) for row in rows
         ):
             types[name] = "integer"
+
+
+def shortest_single(value: float) -> float:
+    """Return the number with the fewest digits that is the same 32-bit float, such as 19.99 for 19.98999977."""
+    for digits in range(6, 9):  # six are always exact, and the format removes trailing zeros
+        with suppress(OverflowError):
+            if _SINGLE.pack(short := float(f"{value:.{digits}g}")) == _SINGLE.pack(value):
+                return short
+    return float(f"{value:.9g}")
 
 
 def source_dialect(database: Database) -> SourceDialect:

@@ -2,13 +2,16 @@
 
     SELECT * --> rows with a new key or digest --> temporary file --> tombstones for missing keys, then those rows
 
-Keys, values and headers are those of change data capture. A row without a primary key is identified by its
-content and by the number of equal rows before it. No transaction stays open while a batch is delivered.
+Keys, values and headers are those of change data capture. The key of a row without a primary key is its
+digest and the number of equal rows before it. No transaction stays open while a batch is delivered.
 
 The position has a field for each topic, and the digests of `imported_rows.py`. They are tied to the ID of the
 topic, so a deleted topic is filled again:
 
-    {"topic shop.Album": {"table": "Album", "id": TOPIC_ID}}
+    {"topic shop.Album": {"table": "Album", "id": TOPIC_ID}, "keys shop.Album": ""}
+
+The second field is the prefix of the keys that are digests. Without it, such rows have no keys, as in imports
+that 0.4.0 began. Those may also have the field `by_id`, which keeps the plain text of an `id` column as the key.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from hashlib import blake2b
 from tempfile import SpooledTemporaryFile
@@ -24,25 +28,19 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import description_of
+from streamlog.client.declarations.descriptions import declaration_of, descriptions_of
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.dated_snapshots import check_snapshot
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows
 from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
-from streamlog.connectors.databases.query_source import (
-    ID,
-    ROWS_MAX,
-    SETTLE_MS,
-    SPOOL_BYTES_MAX,
-    QuerySource,
-    as_key,
-)
-from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
+from streamlog.connectors.databases.query_source import ID, ROWS_MAX, SPOOL_BYTES_MAX, as_key
+from streamlog.connectors.databases.source_dialects import correct_types, shortest_single, source_dialect
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.table_names import NameSource, resolve
+from streamlog.connectors.databases.sqlite_files import is_same_database, join_other_files
+from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
+from streamlog.connectors.databases.topic_rows import NEW_TOPIC, TopicRows, digest_of
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
-from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
+from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.connectors.running.positions import TrackedPosition
 from streamlog.connectors.running.row_descriptions import described_rows, source_table
 from streamlog.connectors.running.source import Batch, Source
@@ -51,6 +49,7 @@ from streamlog.errors.wording import closest, plural
 from streamlog.files.column_types import native_headers
 from streamlog.record import Headers, Record
 from streamlog.runtime import ThreadedRuntime
+from streamlog.values import descriptions
 from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER, with_finite_numbers
 
@@ -59,6 +58,7 @@ PAUSE_MS: Final = 1_000
 PAUSE_FACTOR: Final = 9
 """The tables are read again after `PAUSE_MS`, or after this multiple of the time that reading them took."""
 _BY_ID: Final = "by_id"
+_UNCHANGED: Final = b""
 
 _Change = tuple[bytes, int | None, bytes, bytes | None]
 """A row's identity, digest, operation and value."""
@@ -71,10 +71,16 @@ class _Table(NamedTuple):
     invisible: list[Any]
     types: dict[str, str | None]
     headers: Headers
+    rounded: list[str]
 
 
 def tables(
-    url: str, table: str | Iterable[str] = ALL, *, exclude: str | Iterable[str] | None = None
+    url: str,
+    table: str | Iterable[str] = ALL,
+    *,
+    exclude: str | Iterable[str] | None = None,
+    replace: bool = False,
+    append: bool = False,
 ) -> TableSource:
     """Create a source that imports tables, keyed by their primary keys, and later the rows that have changed.
 
@@ -83,6 +89,8 @@ def tables(
         table: A table or view, which is written to the connector's topic. With a list of names, or `"*"` for
             all tables, each gets its own topic: `to="shop"` writes the table `orders` to `shop.orders`.
         exclude: The column, or list of columns, to leave out of all tables. `"users.password"` names one table's.
+        replace: Whether a SQLite file is the database that has filled the topic from another path.
+        append: Whether it is another database, whose rows are added although they repeat keys.
 
     Raises:
         ConfigError: `url` or `table` is invalid, or a required package is not installed.
@@ -96,15 +104,24 @@ def tables(
         database_for(url),
         names,
         table == ALL or not isinstance(table, str),
-        excluded=ExcludedColumns(exclude),
+        ExcludedColumns(exclude),
+        is_same_database(replace, append),
     )
 
 
-def named_table(url: str, select: str, exclude: str | Iterable[str] | None = None) -> TableSource:
-    """Create the source for an endpoint without options, which polls a table by its `id` column if it has one."""
-    return TableSource(
-        database_for(url), [select], names_topics=False, prefers_id=True, excluded=ExcludedColumns(exclude)
-    )
+def named_table(
+    url: str,
+    select: str,
+    exclude: str | Iterable[str] | None = None,
+    replace: bool = False,
+    append: bool = False,
+) -> TableSource:
+    """Create the source for an endpoint without the option `table`. `select` defaults to the topic's name."""
+    if not is_table_name(select) and " " in select:
+        raise ConfigError('a SELECT statement needs poll, as in poll = "id"', option="select")
+    source = tables(url, select, exclude=exclude, replace=replace, append=append)
+    source.usage = " Choose with --table NAME or --all-tables"
+    return source
 
 
 class TableSource(Source):
@@ -112,28 +129,28 @@ class TableSource(Source):
 
     topic_config = TABLE_TOPIC
     has_own_schedule = True
+    usage = ""
+    """The advice for a table that does not exist."""
 
     def __init__(
         self,
         database: Database,
         names: list[str],
         names_topics: bool,
-        prefers_id: bool = False,
-        excluded: ExcludedColumns = NO_COLUMNS,
+        excluded: ExcludedColumns,
+        is_same: bool | None,
     ) -> None:
         self.names_topics = names_topics
         self._database = database
         self._dialect = source_dialect(database)
         self._names = names
-        self._prefers_id = prefers_id
         self._topic = ""
         self._excluded = excluded
-        # This also configures the connections.
-        self._by_id = QuerySource(database, names[0], ID, [ID], SETTLE_MS, excluded=excluded, append=True)
+        self._is_same = is_same
+        sa.event.listen(database.engine, "connect", database.configure_reading)
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
-        self._by_id.attach(destination)
         self._topic = destination.topic
 
     def tables_by_topic(self, topic: str) -> dict[str, str]:
@@ -166,10 +183,7 @@ class TableSource(Source):
         now_ms = ThreadedRuntime().clock.monotonic_ms
         try:
             self._dialect.check_exists()
-            if self._polls_id(position):
-                message = "it is polled for rows with a higher id, so updates and deletes are not copied"
-                pitfalls.warn("import-misses-changes", f"table {self._names[0]!r}", message, count=0)
-                yield from self._by_id(stored)
+            self._check_not_polled(position)
             previous: dict[str, str] = {}
             while True:
                 began_ms = now_ms()
@@ -206,24 +220,17 @@ class TableSource(Source):
                 message = f"it keeps {plural(count, 'row')} of the table {name}, which was renamed or dropped"
                 pitfalls.warn("imported-table-missing", f"topic {topic!r}", message, count=0)
 
-    def _polls_id(self, position: TrackedPosition) -> bool:
-        """Return whether to poll for higher IDs.
-
-        A primary key `id` that is not a number need not increase. Its rows are compared instead, and the position
-        is marked so that the records remain those of polling: plain keys, and no tombstones.
-        """
-        if "after" in position and not self._prefers_id:
+    def _check_not_polled(self, position: TrackedPosition) -> None:
+        """Raise `ConnectorError` for the position of a poll, whose records have other keys."""
+        if "after" in position or "column" in position:
+            column = position.get("column", ID)
+            # Without the field `column`, the key was that column even if the table has another primary key.
+            has_own_key = "column" not in position and self._table(self._names[0]).keys not in ([], [ID])
             raise ConnectorError(
-                f"topic {self._topic!r} was filled by polling a column; delete it or use another"
+                f"topic {self._topic!r} was filled by polling, which misses updates and deletes. To continue that, "
+                f"add --poll {column}{f' --key {column}' * has_own_key} (poll in a configuration file). To copy all "
+                "changes, import the table into a new topic"
             )
-        if position or not self._prefers_id:
-            return "after" in position
-        table = self._table(self._names[0])
-        column = next((name for name in table.types if name.lower() == ID), None)
-        if table.keys == [column] and table.types[table.keys[0]] in (None, "binary"):
-            position[_BY_ID] = True
-            return False
-        return column is not None and (column not in table.keys or len(table.keys) == 1)
 
     def _table(self, given: str) -> _Table:
         database = self._database
@@ -236,126 +243,138 @@ class TableSource(Source):
                 hint = (
                     f"did you mean {near!r}?" if near else f"available tables: {', '.join(known) or 'none'}."
                 )
-                usage = " Choose with --table NAME or --all-tables" if self._prefers_id else ""
-                raise ConnectorError(f"no such table: {given}; {hint}{usage}")
+                raise ConnectorError(f"no such table: {given}; {hint}{self.usage}")
             if name not in known and not database.is_case_sensitive:
                 name = next((other for other in known if other.lower() == name.lower()), name)
             clause = sa.table(sa.quoted_name(name, True), schema=schema)
+            self._dialect.check_visible(connection, clause)
             keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
             self._excluded.check_needed(keys, name)
             invisible = self._dialect.invisible_columns(connection, clause, keys)
             types = self._dialect.column_types(connection, clause, invisible)
             schema = schema or str(inspector.default_schema_name)
             origin = ("__schema", schema.encode()), (TABLE, name.encode())
-            return _Table(clause, f"{schema}.{name}", keys, invisible, types, origin)
-
-    def _imported(self, table: _Table, topic: str, position: TrackedPosition) -> ImportedRows:
-        """Return the rows that a topic has, and assign the topic to the table."""
-        topic_id = topic if self.destination is None else self.destination.open_table(topic)
-        field = f"topic {topic}"
-        now = {"table": str(table.clause.fullname), "id": topic_id}
-        before = position.get(field, now)
-        if before["id"] != now["id"]:
-            ImportedRows(position, before["id"]).clear()
-        elif before != now:
-            raise ConnectorError(
-                f"topic {topic!r} holds the table {before['table']!r}; import {now['table']!r} into another topic"
-            )
-        position[field] = now
-        position.changed.add(field)
-        return ImportedRows(position, now["id"])
+            rounded = self._dialect.rounded_columns(connection, clause)
+            return _Table(clause, f"{schema}.{name}", keys, invisible, types, origin, rounded)
 
     def _copy(self, table: _Table, topic: str, position: TrackedPosition) -> Iterator[Batch]:
         """Yield the changes of one table. Deletions come first, because a new row may reuse a unique value."""
-        imported = self._imported(table, topic, position)
-        is_by_id = _BY_ID in position
+        topic_id = topic if self.destination is None else self.destination.open_table(topic)
+        now = {"table": str(table.clause.fullname), "id": topic_id}
+        before = position.get(f"topic {topic}")
+        is_first = before is None or before["id"] != topic_id
+        if is_first and before is not None:
+            ImportedRows(position, before["id"]).clear()
+        elif not is_first and before != now:
+            raise ConnectorError(
+                f"topic {topic!r} holds the table {before['table']!r}; import {now['table']!r} into another topic"
+            )
+        imported = ImportedRows(position, topic_id)
         missing = imported.digests()
-        is_first = not missing
+        is_by_id = _BY_ID in position and bool(table.keys)
+        if is_first:
+            _set(position, f"keys {topic}", self._new_prefix(table, topic))
+        prefix = _key_prefix(table, topic, position, missing)
+        has_keys = bool(table.keys) or prefix is not None
 
-        def batch(changes: list[_Change]) -> Batch:
+        def headers(operation: bytes) -> Headers:
             types = native_headers(self._excluded.without(table.types, table.clause.name))
-            headers = {
-                operation: types if is_by_id else (("__op", operation), *table.headers, *types)
-                for operation in (READ, UPDATED, DELETED)
-            }
-            imported.update(change[:2] for change in changes)
-            return [
-                Record(topic=topic, key=key if table.keys else None, value=value, headers=headers[operation])
-                for key, _, operation, value in changes
-            ], position
+            return types if is_by_id else (("__op", operation), *table.headers, *types)
 
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
-            pages = self._changes(
-                table, missing, is_by_id, partial(self._excluded_names, table, topic, position)
-            )
+            excluded_of = partial(self._excluded_names, table, topic, position)
+            pages = self._changes(table, missing, is_by_id, (prefix or "").encode(), excluded_of)
             sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
 
             def spooled() -> Iterator[list[_Change]]:
                 spool.seek(0)
                 return (msgspec.msgpack.decode(spool.read(size), type=list[_Change]) for size in sizes)
 
-            rows = self._describe(table, topic, is_by_id)
-            if is_first and self.destination is not None:
-                digests = (change[:2] for page in spooled() for change in page)
-                check_snapshot(self.destination, topic, self._dialect.location(), digests)
-            if is_first and sizes and not is_by_id:
-                missing = self._left_over(topic, spooled())
-            if self._has_newly_hidden_rows(table, topic, position, is_first and not missing):
-                missing = {}
-            deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
-            if count := len(missing) - len(deleted):
-                message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
-                name = "import-misses-changes" if is_by_id else "import-keeps-old-rows"
-                pitfalls.warn(name, f"topic {topic!r}", message, count=0)
-            for start in range(0, len(deleted), ROWS_MAX):
-                yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
-            yield from map(batch, spooled())
+            def batches(pages: Iterable[list[_Change]]) -> Iterator[Batch]:
+                of = {operation: headers(operation) for operation in (READ, UPDATED, DELETED)}
+                for changes in pages:
+                    _set(position, f"topic {topic}", now)
+                    imported.update(change[:2] for change in changes)
+                    if records := [
+                        Record(topic=topic, key=key if has_keys else None, value=value, headers=of[operation])
+                        for key, _, operation, value in changes
+                        if operation != _UNCHANGED
+                    ]:
+                        yield records, position
+
+            rows = self._description(table, is_by_id, has_keys)
+            if is_first and has_keys and self.destination is not None:
+                with closing(TopicRows(self.destination, topic)) as stored:
+                    has_rows = self._continues_rows(stored, topic, rows, lambda: _keys(spooled()))
+                    self.destination.describe(topic, rows, deletes_old_keys=has_rows)
+                    if has_rows:
+                        for records in stored.deletions(
+                            table.qualified_name, _keys(spooled()), headers(DELETED)
+                        ):
+                            yield records, position
+                    yield from batches(
+                        map(partial(self._compared, stored), spooled()) if has_rows else spooled()
+                    )
+            else:
+                if self.destination is not None:
+                    self.destination.describe(topic, rows, deletes_old_keys=has_keys and not is_by_id)
+                deleted: list[_Change] = [(key, None, DELETED, None) for key in missing if has_keys]
+                yield from batches(deleted[at : at + ROWS_MAX] for at in range(0, len(deleted), ROWS_MAX))
+                yield from batches(spooled())
+        _set(position, f"topic {topic}", now)
         if self.destination is not None:
             types = self._excluded.without(table.types, table.clause.name)
             self.destination.describe_tables(topic, [source_table(types, rows)])
 
-    def _has_newly_hidden_rows(
-        self, table: _Table, topic: str, position: TrackedPosition, is_empty: bool
-    ) -> bool:
-        """Warn of row-level security, and return whether the topic has rows that were read without it.
-
-        Missing rows may then still exist. An import that has always had it copies deletions of the visible rows.
-        """
-        with self._database.transaction() as connection:
-            hides_rows = self._dialect.hides_rows(connection, table.clause)
-        field = f"unrestricted {topic}"
-        if is_empty or not hides_rows:
-            position[field] = not hides_rows
-            position.changed.add(field)
-        if hides_rows:
-            message = "row-level security applies, so only the rows that this role may see are copied"
-            message += ", and no rows are deleted" if position.get(field) else ""
-            pitfalls.warn("query-lacks-privilege", f"table {table.qualified_name!r}", message, count=0)
-        return hides_rows and bool(position.get(field))
-
-    def _left_over(self, topic: str, pages: Iterator[list[_Change]]) -> dict[bytes, int]:
-        """Return the topic's rows that the table no longer has, when an import starts over after a reset or a move."""
+    def _new_prefix(self, table: _Table, topic: str) -> str | None:
+        """Return the prefix for keys that are digests, or None if the topic is declared for other records."""
         if self.destination is None:
-            return {}
-        described = description_of(self.destination.cluster, topic)
-        if described is None or described.kind is None or described.is_declared:  # it may have other writers
-            return {}
-        rows: dict[bytes, int] = {}
-        for record in self.destination.cluster.topic(topic).read():
-            if record.value is None:
-                rows.pop(record.key, None)
-            elif record.key is not None and TABLE in dict(record.headers):
-                rows[record.key] = _digest(record.value)
-        # Without a row in common, this may be another database whose file has the same name.
-        common = rows and sum(rows.pop(key, None) == digest for page in pages for key, digest, _, _ in page)
-        return rows if common else {}
+            return ""
+        cluster, name = self.destination.cluster, self.destination.connector
+        if (declared := declaration_of(cluster, topic)) and declared.kind != descriptions.TABLE:
+            return None
+        # The equal rows of two databases must not share a key. SQLite files have their own check.
+        others = {other.location for other in descriptions_of(cluster, topic) if other.source != name}
+        others -= {None, (self._dialect.location(), table.qualified_name)}
+        return f"{name} " if self._is_same is False or (others and self._database.name != "sqlite") else ""
 
-    def _describe(self, table: _Table, topic: str, is_by_id: bool) -> Description:
+    def _continues_rows(
+        self, stored: TopicRows, topic: str, rows: Description, keys: Callable[[], Iterator[bytes]]
+    ) -> bool:
+        """Return whether an import without a position finds rows of its table, as after a reset or a move."""
+        destination, location = self.destination, rows.location
+        assert destination is not None and location is not None
+        if join_other_files(destination, topic, stored, location, keys, self._is_same):
+            return False
+        if stored.owns_rows(location, is_new=stored.is_new_source(location)):
+            return True
+        for other in descriptions_of(destination.cluster, topic):
+            is_own = other.source == destination.connector or other.location == location
+            if (
+                is_own
+                and other.key_columns
+                and other.key
+                and other.key.format == "text"
+                and any(stored.missing("", ()))
+            ):
+                raise ConnectorError(f"topic {topic!r} was filled by polling; add --poll, or {NEW_TOPIC}")
+        return False
+
+    def _compared(self, stored: TopicRows, changes: list[_Change]) -> list[_Change]:
+        """Mark the rows that the topic already has. Only `replace` omits equal ones, since a reset asks for all."""
+        compared = []
+        for key, digest, operation, value in changes:
+            if (before := stored.digest(key)) is not None:
+                operation = _UNCHANGED if before == digest and self._is_same else UPDATED
+            compared.append((key, digest, operation, value))
+        return compared
+
+    def _description(self, table: _Table, is_by_id: bool, has_keys: bool) -> Description:
         location = self._dialect.location(), table.qualified_name
         key_types = {name: table.types[name] for name in table.keys}
         rows = described_rows(key_types, is_object=not is_by_id, is_unique=True, location=location)
-        if self.destination is not None:
-            self.destination.describe(topic, rows, deletes_old_keys=bool(table.keys) and not is_by_id)
+        if has_keys and not table.keys:
+            return msgspec.structs.replace(rows, key=descriptions.TEXT, kind=descriptions.TABLE)
         return rows
 
     def _excluded_names(
@@ -371,8 +390,7 @@ class TableSource(Source):
                     f"name. Exclude the old one only for the tables that still have it, as TABLE.{column}"
                 )
         if excluded != position.get(field, []):
-            position[field] = excluded
-            position.changed.add(field)
+            _set(position, field, excluded)
         return excluded
 
     def _changes(
@@ -380,11 +398,13 @@ class TableSource(Source):
         table: _Table,
         missing: dict[bytes, int],
         is_by_id: bool,
+        prefix: bytes,
         excluded_of: Callable[[list[str]], list[str]],
     ) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
         order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
-        select = sa.select(sa.text("*"), *table.invisible).order_by(*order)
+        doubles = [sa.column(sa.quoted_name(name, True)) + sa.literal_column("0e0") for name in table.rounded]
+        select = sa.select(sa.text("*"), *table.invisible, *doubles).order_by(*order)
         counts: Counter[int] = Counter()
         previous = None
         with (
@@ -393,6 +413,7 @@ class TableSource(Source):
             connection.execute(select.select_from(rows), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
             names = [*map(str, result.keys())]
+            names[len(names) - len(doubles) :] = table.rounded  # the later value of a name takes effect
             excluded = excluded_of(names)
             for page in result.partitions():
                 changes: list[_Change] = []
@@ -400,15 +421,18 @@ class TableSource(Source):
                 for values in page:
                     row = dict(zip(names, values, strict=True))
                     nulls = values.count(None)
+                    for name in table.rounded:
+                        nulls -= row[name] is None
+                        row[name] = row[name] and shortest_single(row[name])
                     for name in excluded:
                         nulls -= row.pop(name) is None
                     value = ENCODER.encode(row)
                     if value.count(b"null") > nulls:
                         value = ENCODER.encode(with_finite_numbers(row))
-                    digest = _digest(value)
+                    digest = digest_of(value)
                     if not table.keys:
                         counts[digest] += 1
-                        key = b"%x %d" % (digest, counts[digest])
+                        key = b"%b%x %d" % (prefix, digest, counts[digest])
                     elif is_by_id:
                         key = as_key(row[table.keys[0]]) or b""
                     else:
@@ -424,5 +448,24 @@ class TableSource(Source):
                 yield changes
 
 
-def _digest(value: bytes) -> int:
-    return int.from_bytes(blake2b(value, digest_size=8).digest(), "big")
+def _key_prefix(table: _Table, topic: str, position: TrackedPosition, copied: dict[bytes, int]) -> str | None:
+    """Return the prefix of the keys that are digests, or None if rows without a primary key get no keys."""
+    field = f"keys {topic}"
+    if field not in position and (_BY_ID in position or any(key[:1] == b"{" for key in copied)):
+        _set(position, field, "")
+    prefix: str | None = position.get(field)
+    if prefix is None and table.keys and any(key[:1] != b"{" for key in copied):
+        raise ConnectorError(
+            f"table {table.clause.name} has gained a primary key, but its rows in topic {topic!r} have no keys; "
+            f"{NEW_TOPIC}"
+        )
+    return prefix
+
+
+def _keys(pages: Iterator[list[_Change]]) -> Iterator[bytes]:
+    return (change[0] for page in pages for change in page)
+
+
+def _set(position: TrackedPosition, field: str, value: object) -> None:
+    position[field] = value
+    position.changed.add(field)

@@ -7,7 +7,6 @@ has one description per topic, which it replaces after a migration. Any other re
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
@@ -67,7 +66,6 @@ class Destination:
         converts_keys: Whether even stored keys get the spelling of a declared topic; see `positions.CHECKED`.
         misfits: The rows that a source which converts them itself has rejected since its last batch. It is None
             unless the error policy skips such rows.
-        may_skip_rows: Whether a user's function or the error policy may keep rows out of the topic.
     """
 
     def __init__(
@@ -86,7 +84,6 @@ class Destination:
         self.is_transformed = is_transformed
         self.converts_keys = converts_keys
         self.misfits: list[tuple[Record, Exception]] | None = None
-        self.may_skip_rows = False
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
         self._declared: dict[str, DeclaredRows | None] = {}
@@ -213,7 +210,7 @@ class Destination:
             (
                 description
                 for description in stored
-                if description.source == self.connector or _is_same_source(description, rows)
+                if description.source == self.connector or description.location == rows.location is not None
             ),
             None,
         )
@@ -222,8 +219,8 @@ class Destination:
             is_mixed = not is_accounted_for and self._has_other_records(topic, rows)
         else:
             has_new_format = own.key and rows.key and own.key.format != rows.key.format
-            has_new_columns = own.key_columns != rows.key_columns and not deletes_old_keys
-            is_mixed = bool(has_new_format or has_new_columns) and any(self.cluster.topic(topic).read())
+            has_new_keys = has_new_format or own.key_columns != rows.key_columns
+            is_mixed = bool(has_new_keys) and not deletes_old_keys and any(self.cluster.topic(topic).read())
         if is_mixed and not self._holds_declared_rows(topic):  # converted keys all have the declared format
             describe(self.cluster, topic, _OTHER_RECORDS)
         rows = replace(rows, source=self.connector if own is None else own.source)
@@ -249,13 +246,3 @@ class Destination:
             or (name, written) == (self.connector, self.topic)
         }
         return writers != {self.connector} or not all(could_have_written(rows, record) for record in sample)
-
-
-def _is_same_source(earlier: Description, later: Description) -> bool:
-    """Return whether two connectors read the same table, possibly in a database file that has moved."""
-    if not (earlier.location and later.location):
-        return False
-    (old_path, old_table) = earlier.location
-    (new_path, new_table) = later.location
-    has_moved = os.path.basename(old_path) == os.path.basename(new_path) and not os.path.exists(old_path)
-    return old_table == new_table and (old_path == new_path or has_moved)

@@ -90,29 +90,27 @@ def keep_paused(cluster: Cluster, name: str, is_paused: bool) -> None:
         producer.send(TOPIC, b'"PAUSED"' if is_paused else None, key=msgspec.json.encode([name])).result()
 
 
-def copy_position(cluster: Cluster, other: str, name: str) -> None:
-    """Copy the position and paused state of connector `other` to `name`, which has not run yet."""
+def move_position(cluster: Cluster, old: str, name: str) -> None:
+    """Give the position and paused state of connector `old` to `name`, which has not run yet."""
+    changes: dict[bytes, bytes | None] = {}
     if TOPIC in cluster.topics:
-        wait_until_stable(cluster, other)
-    fields = {
-        key_of(name, field, topic_id): value
-        for (stored_id, topic_id), found in (
-            stored_fields(cluster) if TOPIC in cluster.topics else {}
-        ).items()
-        if stored_id == other
-        for field, value in found.items()
-    }
-    if other in paused_connectors(cluster):
+        wait_until_stable(cluster, old)
+        for (source, topic_id), fields in stored_fields(cluster).items():
+            for field, value in fields.items() if source == old else ():
+                changes |= {key_of(name, field, topic_id): value, key_of(old, field, topic_id): None}
+    if old in paused_connectors(cluster):
         keep_paused(cluster, name, True)
-    if fields:
+        keep_paused(cluster, old, False)
+    if changes:
         with (
             internal_producer(cluster, transactional_id=f"connect-{name}") as producer,
             producer.transaction(),
         ):
-            producer.send_many(TOPIC, list(fields.items()))
-    offsets = cluster.consumer_group(f"connect-{other}").offsets()
-    if offsets:
+            producer.send_many(TOPIC, list(changes.items()))
+    group = cluster.consumer_group(f"connect-{old}")
+    if offsets := group.offsets():
         cluster.consumer_group(f"connect-{name}").reset_offsets(offsets)
+        group.delete()
 
 
 def wait_until_stable(cluster: Cluster, name: str) -> None:

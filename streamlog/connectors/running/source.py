@@ -13,6 +13,10 @@ Batch = tuple[list[Record], Position]
 SourceFunction = Callable[[Any], Iterable[Batch]]
 
 
+class Deletions(list[Record]):
+    """A batch of tombstones whose keys were read from the topic, and so must not be converted again."""
+
+
 class ReportsOversized(Protocol):
     """A source that can locate its records in the input, and that skips oversized ones by default."""
 

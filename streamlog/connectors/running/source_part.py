@@ -22,7 +22,7 @@ from streamlog.client.topics.topic_records import TopicRecords
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
-from streamlog.connectors.running.source import Batch, Source, SourceFunction, as_source
+from streamlog.connectors.running.source import Batch, Deletions, Source, SourceFunction, as_source
 from streamlog.errors import RecordTooLargeError, SerializationError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 
@@ -94,7 +94,6 @@ class SourcePart:
         )
         if not self._refusals.policy.stops(SerializationError("a row does not fit")):
             destination.misfits = []
-        destination.may_skip_rows = destination.misfits is not None or not self._refusals.is_passthrough
         self.source.attach(destination)
         self._batches = iter(self.source(position))
 
@@ -143,14 +142,17 @@ class SourcePart:
         self.skipped = 0
         self._originals = {}
         refused: list[Refusal] = []
-        if not self._refusals.is_passthrough:
+        is_deletion = isinstance(records, Deletions)
+        if is_deletion:
+            records = self._deletions(records)
+        elif not self._refusals.is_passthrough:
             pairs = list(self._refusals.changed(records, refused))
             records = [record for record, _ in pairs]
             self._originals = {id(record): original for record, original in pairs}
         if self._typed is not None:
             records = list(_serialized(self._typed, records, refused))
             refused = [(_as_letter(self._typed, record), error) for record, error in refused]
-        elif self.source.needs_conversion and self.source.destination is not None:
+        elif self.source.needs_conversion and self.source.destination is not None and not is_deletion:
             records = self._converted(self.source.destination, records, refused)
         elif (destination := self.source.destination) and destination.misfits:
             refused, destination.misfits = refused + destination.misfits, []
@@ -172,6 +174,16 @@ class SourcePart:
         self._positions.stored(position)
         self.skipped = 0 if self._refusals.has_policy else len(rejected)
         self._refusals.count += len(refused) + len(rejected) - self.skipped
+
+    def _deletions(self, records: list[Record]) -> list[Record]:
+        """Let the user's functions drop or rewrite tombstones, but keep the keys that they have already changed.
+
+        A function that raises does not recognize its own spelling of a key, so that tombstone stays as it is.
+        """
+        failed = list[Refusal]()
+        pairs = self._refusals.changed(records, failed)
+        changed = [replace(record, key=original.key) for record, original in pairs]
+        return changed + [record for record, _ in failed]
 
     def _converted(
         self, destination: Destination, records: list[Record], refused: list[Refusal]

@@ -17,7 +17,6 @@ from hashlib import blake2b
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from streamlog import pitfalls
 from streamlog.client.groups.consumer_group import RESET, committed_with_metadata
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import polled_table, query
@@ -30,7 +29,7 @@ from streamlog.connectors.files.output_formats import BUCKET_ENDINGS
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
-from streamlog.connectors.running.positions import copy_position, stored_positions
+from streamlog.connectors.running.positions import move_position, stored_positions
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
@@ -158,7 +157,7 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
 
     A shorter name lacks a digest, so several endpoints may have shared it. It is kept for file sources and for
     sinks that store their own positions, because those positions identify the endpoint. Any other connector
-    copies the position to its unique name, so that its progress does not make the others skip data.
+    moves the position to its unique name, so that the others start from the beginning instead of skipping data.
 
     A local target or SQLite database also keeps the name that it had under another path.
     """
@@ -181,17 +180,11 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         return name  # the target does not exist, so the short name belongs to another path
     if (base := _base_name(source, target)) in known:
         short = base
-    if name in known:
-        return name
-    if short not in known:
-        _warn_of_moved_database(source, target, known)
+    if name in known or short not in known:
         return name
     if identifies_endpoint:
         return short
-    copy_position(cluster, short, name)
-    if short == base:
-        message = f"it resumes from the position of {short!r}, which may have had another URL"
-        pitfalls.warn("position-adopted", f"connector {name!r}", message, count=0)
+    move_position(cluster, short, name)
     return name
 
 
@@ -241,24 +234,6 @@ def _name_of_spelling(cluster: Cluster, source: str, target: str) -> str | None:
     }
     paths = path, relative, f"./{relative}", os.path.abspath(path)
     return next((name for path in paths if (name := name_for(_SQLITE + path, target)) in known), None)
-
-
-def _warn_of_moved_database(source: str, target: str, known: set[str]) -> None:
-    """Warn if one of the topic's `known` connectors has read a SQLite file of this name from another path.
-
-    The position is not adopted, because a different database would then lose rows.
-    """
-    if not source.startswith(_SQLITE):
-        return
-    file_name = os.path.basename(_named(source))
-    topic = _named(target)
-    same_file = re.compile(rf"sqlite-(.*-)?{re.escape(_short_name([file_name, topic]))}(-[0-9a-f]{{8}})*")
-    if earlier := min(filter(same_file.fullmatch, known), default=None):
-        message = (
-            f"{shown(source)} is imported from the start, although connector {earlier!r} may have imported "
-            "the same database from another path"
-        )
-        pitfalls.warn("import-starts-over", f"topic {topic!r}", message, count=0)
 
 
 def _short_name(places: list[str]) -> str:
@@ -344,8 +319,12 @@ def add(
             factory = polled_table
         elif factory is query and "table" in options:
             factory = tables
-        elif factory is query and options.keys() <= {"exclude", *Options.__struct_fields__}:
+        elif factory is query and "column" not in options:
             factory = named_table
+            if option := min(options.keys() & {"key", "settle_ms"}, default=None):
+                raise ConfigError(
+                    f'connector {name!r}: {option} needs poll, as in poll = "id"', option=option
+                )
         own, others = _split_options(name, factory, {"select": target_topic}, options)
         subject = factory(source, **own)
         if isinstance(subject, FileSource):

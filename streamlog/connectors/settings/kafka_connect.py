@@ -134,7 +134,8 @@ def _database(name: str, config: Config) -> str:
 
 def _rows_source(name: str, config: Config) -> list[Step]:
     url, prefix = _database(name, config), config.get("topic.prefix", "")
-    options = {"append": True}  # the incrementing mode asks for new rows only
+    # The incrementing mode asks for new rows only.
+    options = {"append": True, "column": config.get("incrementing.column.name") or "id"}
     if config.get("query"):
         topic = TOPIC + _required(name, config, "topic.prefix")
         return [Step(name, url, topic, {**options, "select": config["query"]})]
@@ -275,7 +276,7 @@ KINDS: Final = (
         ("JdbcSource",),
         _rows_source,
         {
-            "incrementing.column.name": "column",
+            "incrementing.column.name": "",
             "timestamp.delay.interval.ms": "settle_ms",
             **_accepted(
                 "connection.url connection.user connection.password mode topic.prefix query table.whitelist "

@@ -142,11 +142,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Select the registry with the cluster's `schema.registry.url`.",
     ),
     Pitfall(
-        "position-adopted",
-        "`connect` resumes from the position of an earlier connector whose name does not identify its URL.",
-        "If that connector had another URL, reset the offsets.",
-    ),
-    Pitfall(
         "obsolete-dead-letter",
         "A dead letter was not resent, because its key has a later record, its original was aborted or is gone, "
         "or its queue no longer reads its topic.",

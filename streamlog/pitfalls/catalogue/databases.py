@@ -113,16 +113,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         " the sink's user.",
     ),
     Pitfall(
-        "query-skips-null",
-        "A query source does not copy rows whose incrementing column is NULL.",
-        "Give those rows a value, or set `column=` to a column that always has one.",
-    ),
-    Pitfall(
-        "query-skips-equal-rows",
-        "A query source's position does not record which rows with its value were copied, so it skips all of them.",
-        "Use a column with unique values, and copy any missing rows separately.",
-    ),
-    Pitfall(
         "query-keeps-utc-offset",
         "The rows of a MySQL query depend on the time zone, so the source keeps the UTC offset of its position.",
         "Select times in UTC, or reset the position with `alter_offsets`.",

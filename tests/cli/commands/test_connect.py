@@ -84,9 +84,9 @@ def test_endpoints_that_shared_a_short_name_get_separate_positions(cli: Any, fol
     assert cli("connect", "run", "step.json", "--json").json[0]["records"] == 2
     for name in databases:
         add(name, 3)
-    for name in databases:
-        found = [cli("connect", f"sqlite:///{name}", "rows", "--json").json[0]["records"] for _ in range(2)]
-        assert found == [1, 0], "what is new in the one is not what is new in the other"
+    for name, count in zip(databases, (1, 3), strict=True):  # only the first takes over the position
+        found = [cli("connect", f"sqlite:///{name}", "rows", "--append", "--json").json for _ in range(2)]
+        assert [status["records"] for [status] in found] == [count, 0]
 
 
 def test_json_is_copied_to_parquet(cli: Any, folder: Path) -> None:

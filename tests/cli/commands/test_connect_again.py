@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from streamlog import connectors, pitfalls
+from streamlog import connectors
 from streamlog.errors import IllegalStateError
 from tests.support import waiting
 
@@ -105,17 +105,16 @@ def create_database(path):
 
 @pytest.mark.parametrize("flags", [(), ("--table", "t"), ("--all-tables",)])
 @pytest.mark.parametrize(("how", "file"), [(os.rename, "a.db"), (shutil.copytree, "my shop.db")])
-def test_sqlite_database_at_a_new_path_is_reported(cli, how, file, flags):
-    def warns():
-        pitfalls.take()  # a process logs each warning only once
-        result = cli("connect", f"sqlite:///{Path.cwd().as_posix()}/{file}", "t", *flags)
-        assert result.code == 0
-        return "[import-starts-over]" in result.err
+def test_sqlite_database_at_a_new_path_needs_replace(cli, how, file, flags):
+    def connect(*more):
+        return cli("connect", f"sqlite:///{Path.cwd().as_posix()}/{file}", "t", *flags, *more)
 
     create_database(file)
-    assert not warns()
+    assert connect().code == 0
     relocate(how)
-    assert [warns(), warns()] == [True, False]
+    result = connect()
+    assert result.code == 1 and "--replace" in result.err
+    assert all(b"copied 0 records" in result.out for result in (connect("--replace"), connect()))
 
 
 def test_sqlite_database_with_a_relative_path_resumes_after_a_move(copy):
@@ -125,10 +124,10 @@ def test_sqlite_database_with_a_relative_path_resumes_after_a_move(copy):
     assert copy("sqlite:///a.db", "t", "--table", "t") == 0
 
 
-def test_other_sqlite_files_and_topics_are_not_reported(cli, copy):
+def test_other_sqlite_files_and_topics_are_imported(cli, copy):
     for path, topic in (("data.db", "t"), ("a.db", "t"), ("sales/a.db", "u")):
         create_database(path)
-        assert copy(f"sqlite:///{path}", topic, "--table", "t") == 1
+        assert copy(f"sqlite:///{path}", topic, "--table", "t", *["--append"] * (path == "a.db")) == 1
     assert cli("topics", "delete", "t", "--yes").code == 0
     assert copy("sqlite:///sales/a.db", "t", "--table", "t") == 1
 

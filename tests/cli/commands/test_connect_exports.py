@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from streamlog.connectors.databases import query_source
-
 pytest.importorskip("sqlalchemy")
 pa = pytest.importorskip("pyarrow")
 pq = pytest.importorskip("pyarrow.parquet")
@@ -122,15 +120,6 @@ def test_windows_lines_need_no_warning(cli, flags, lines):
     Path("app.log").write_bytes(b"a\r\nb\r\n")
     assert not cli("connect", "./app.log", "t", *flags).err
     assert cli("consume", "t").out == lines
-
-
-def test_poll_resumes_an_implicit_poll_without_its_warning(cli, monkeypatch):
-    monkeypatch.setattr(query_source, "in_unit_of", lambda *_: 0)
-    in_database("CREATE TABLE t AS SELECT 1 AS id, 5 AS n")
-    assert "--poll id" in cli("connect", "sqlite:///copy.db", "t").err
-    in_database("INSERT INTO t VALUES (2, 6)")
-    assert not cli("connect", "sqlite:///copy.db", "t", "--poll", "id").err
-    assert query(cli) == ["1,5", "2,6"]
 
 
 @pytest.mark.parametrize(

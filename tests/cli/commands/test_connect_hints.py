@@ -26,14 +26,3 @@ def test_csv_without_format_gets_a_hint(cli):
 
 def test_topic_pattern_gets_a_hint(cli):
     cli("connect", "ch.*", "sqlite:///o.db").failed(2, "DATABASE ch sqlite:///o.db --all-tables")
-
-
-@pytest.mark.parametrize("kind", ["INTEGER", "TEXT"])
-def test_import_that_misses_changes_names_the_table_option(cli, kind):
-    url = "sqlite:///a.db"
-    run(url, f"CREATE TABLE t (id {kind} PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
-    assert cli("connect", url, "whole", "--table", "t").err == ""
-    first = cli("connect", url, "t").err
-    assert ("--table" in first) == (kind == "INTEGER")
-    run(url, "DELETE FROM t WHERE id = 1")
-    assert "--table" in first + cli("connect", url, "t").err

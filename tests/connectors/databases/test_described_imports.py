@@ -1,7 +1,5 @@
 """The descriptions that table imports and polls give their topics."""
 
-import shutil
-
 import pytest
 
 from streamlog import Record, connectors
@@ -54,15 +52,6 @@ def test_topic_is_a_table_unless_it_has_other_records(
             patch.setattr(Destination, "describe", lambda *arguments, **options: None)
             assert described(cluster, source(url)) is None
     assert [described(cluster, source(url)).kind for _ in range(2)] == [None if is_shared else "table"] * 2
-
-
-@pytest.mark.parametrize(("operation", "kind"), [(shutil.move, "table"), (shutil.copy, None)])
-def test_copied_file_is_a_second_source_but_a_moved_one_is_not(cluster, tmp_path, operation, kind):
-    run(f"sqlite:///{tmp_path}/shop.db", *VISITS)
-    described(cluster, connectors.tables(f"sqlite:///{tmp_path}/shop.db", "t"))
-    (tmp_path / "new").mkdir()
-    operation(tmp_path / "shop.db", tmp_path / "new")
-    assert described(cluster, connectors.tables(f"sqlite:///{tmp_path}/new/shop.db", "t"), "new").kind == kind
 
 
 def test_function_is_a_second_source_but_a_renamed_connector_is_not(cluster, url):

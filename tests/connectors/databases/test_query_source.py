@@ -12,6 +12,7 @@ from streamlog import connectors
 from streamlog.connectors.databases import query_source, seen_rows
 from streamlog.errors import ConnectorError
 from tests.connectors.databases.helpers import run
+from tests.connectors.importing import copy
 
 
 def read(url: str, position: dict | None, batches: int = 1_000, **options) -> tuple[list[int], dict]:
@@ -63,7 +64,7 @@ def test_timestamp_column_resumes(cluster, url: str) -> None:
     for day in (1, 2):
         run(url, f"INSERT INTO seen VALUES ('2026-01-0{day} 03:04:05.5', 1.50)")
         with connectors.Worker(cluster) as worker:
-            worker.source("seen", connectors.query(url, "seen", column="at", settle_ms=1), to="t")
+            worker.source("seen", connectors.query(url, "seen", column="at", key="at", settle_ms=1), to="t")
             worker.run(stop_at_end=True)
     rows = [json.loads(record.value) for record in cluster.topic("t")[0].read()]
     assert [(row["at"][:10], row["price"]) for row in rows] == [("2026-01-01", 1.5), ("2026-01-02", 1.5)]
@@ -118,17 +119,66 @@ def test_position_of_an_id_column_is_only_its_value(url: str) -> None:
     assert read(url, {"after": 2}) == ([], {"after": 2})
 
 
-def test_position_without_digests_repeats_no_rows(url: str, caplog) -> None:
+def test_position_without_digests_repeats_no_rows(url: str) -> None:
     run(url, "CREATE TABLE t (n INT, version INT)")
     insert(url, (1, 1), (2, 1), (3, 2))
     assert read(url, {"after": 1}, column="version")[0] == [3]
-    assert "2 rows have the value 1" in caplog.text
 
 
-def test_null_values_are_reported(url: str, caplog) -> None:
-    run(url, "CREATE TABLE t (id INT, n INT)", "INSERT INTO t VALUES (NULL, 1), (2, 2)")
-    assert read(url, None)[0] == [2]
-    assert "'id' is NULL are not copied" in caplog.text
+@pytest.mark.parametrize("batches", [1, 1_000])
+def test_rows_without_a_value_are_copied_once(url: str, monkeypatch, batches: int) -> None:
+    monkeypatch.setattr(query_source, "ROWS_MAX", 2)
+    monkeypatch.setattr(seen_rows, "FIELD_BYTES", 2 * seen_rows.DIGEST_BYTES)
+    run(url, "CREATE TABLE t (n INT PRIMARY KEY, version INT)")
+    position = None
+    for statements, expected in (
+        ([f"INSERT INTO t (n) VALUES ({n})" for n in range(5)], [0, 1, 2, 3, 4]),
+        (["UPDATE t SET version = 1 WHERE n = 1", "INSERT INTO t (n) VALUES (5)"], [1, 5]),
+        (["UPDATE t SET version = NULL WHERE n = 1"], [1]),
+        (["ALTER TABLE t ADD note INT", "DELETE FROM t WHERE n = 0"], []),
+    ):
+        run(url, *statements)
+        copied = []
+        for _ in range(5):
+            numbers, position = read(url, position, batches, column="version", key="n")
+            copied += numbers
+        assert sorted(copied) == expected
+
+
+def test_running_source_notices_a_row_that_replaces_one_without_a_value(url: str) -> None:
+    run(url, "CREATE TABLE t (n INT PRIMARY KEY, version INT)", "INSERT INTO t (n) VALUES (1)")
+    with closing(connectors.query(url, "t", column="version", key="n", settle_ms=0)(None)) as source:
+        assert [len(next(source)[0]) for _ in range(2)] == [1, 0]
+        run(url, "UPDATE t SET version = 1", "INSERT INTO t (n) VALUES (2)")
+        assert [record.key for _ in range(3) for record in next(source)[0]] == [b"2", b"1"]
+
+
+@pytest.mark.parametrize("key", ["n", "c"])
+@pytest.mark.parametrize(
+    ("columns", "values"),
+    [
+        ("n INT PRIMARY KEY, c INT", (1, 2)),
+        ("n INT, c DATE", ("2026-01-01", "2026-01-02")),
+        ("n INT, c INT", (1, 1)),
+    ],
+)
+def test_default_key_must_identify_a_row(cluster, url: str, columns, values, key) -> None:
+    topic = cluster.create_topic("t", partitions=2)
+    run(url, f"CREATE TABLE t ({columns})")
+    insert(url, *enumerate(values))
+    with pytest.raises(ConnectorError, match="would be 'c', which does not identify a row"):
+        copy(cluster, connectors.query(url, "t", column="c", settle_ms=0))
+    assert not list(topic.read())
+    assert copy(cluster, connectors.query(url, "t", column="c", key=key, settle_ms=0)).copied == 2
+
+
+def test_default_key_stops_before_it_first_repeats(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (n INT, c INT)", "INSERT INTO t VALUES (1, 1)")
+    copy(cluster, connectors.query(url, "t", column="c", settle_ms=0))
+    insert(url, (2, 1))
+    with pytest.raises(ConnectorError, match="set key='c'"):
+        copy(cluster, connectors.query(url, "t", column="c", settle_ms=0))
+    assert copy(cluster, connectors.query(url, "t", column="c", key="c", settle_ms=0)).copied == 1
 
 
 def test_too_many_equal_values_are_an_error(url: str, monkeypatch) -> None:

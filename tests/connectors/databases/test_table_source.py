@@ -8,18 +8,17 @@ from decimal import Decimal
 
 import pytest
 
-from streamlog import connectors
+from streamlog import Record, connectors
 from streamlog.connectors.databases import imported_rows, source_dialects, table_source
 from streamlog.connectors.settings import endpoints
-from streamlog.errors import ConnectorError
+from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import types_of
-from tests.connectors.databases.helpers import dialect_of, run
+from tests.connectors.databases.helpers import dialect_of, export, run
 
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     monkeypatch.setattr(table_source, "ROWS_MAX", 2)
-    monkeypatch.setattr(table_source, "SETTLE_MS", 0)
     monkeypatch.setattr(imported_rows, "FIELD_BYTES", 20)
 
 
@@ -66,7 +65,7 @@ def test_columns_keep_their_types(cluster, url, options):
     )
     load(cluster, url, **options)
     (record,) = cluster.topic("t")[0].read()
-    assert record.key == (b'{"id":1}' if options else b"1")
+    assert record.key == b'{"id":1}'
     assert types_of(record.headers).digits == {"price": (10, 2)}
     assert cluster.topic("t").config["retention.ms"] == "-1"
     assert [*map(tuple, cluster.sql("SELECT price, at, day, logo, note FROM t"))] == [
@@ -83,21 +82,105 @@ def test_all_tables_get_topics_and_a_deleted_one_is_refilled(cluster, url):
     assert (keys(cluster, "t.Order_Details"), keys(cluster, "t.unused")) == ([b'{"No":1}'], [])
 
 
-def test_equal_rows_without_a_key_are_counted(cluster, url, caplog):
+def in_sql(cluster, columns="n"):
+    return sorted(map(tuple, cluster.sql(f"SELECT {columns} FROM t")))
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+@pytest.mark.parametrize(
+    "columns",
+    [
+        "id INTEGER PRIMARY KEY, n INT",
+        "id VARCHAR(9) PRIMARY KEY, n INT",
+        "id INT, n INT PRIMARY KEY",
+        "id INT, n INT",
+    ],
+)
+def test_import_without_options_follows_all_changes(cluster, url, tmp_path, columns, is_reset):
+    cluster.create_topic("t", partitions=2)
+    target = f"sqlite:///{tmp_path}/copy.db"
+    run(url, f"CREATE TABLE t ({columns})")
+    for statements in (
+        ["INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)"],
+        [
+            "UPDATE t SET n = 7 WHERE n = 1",
+            "DELETE FROM t WHERE n = 3",
+            "INSERT INTO t VALUES (3, 8), (0, 9)",
+        ],
+        ["DELETE FROM t"],
+    ):
+        run(url, *statements)
+        load(cluster, url)
+        export(cluster, target, "t")
+        expected = sorted(run(url, "SELECT id, n FROM t"))
+        assert in_sql(cluster, "id, n") == sorted(run(target, "SELECT id, n FROM t")) == expected
+        if is_reset:
+            cluster.connectors.reset("import")
+
+
+def test_equal_rows_without_a_key_are_counted(cluster, url):
     run(url, "CREATE TABLE t (n INT)", "INSERT INTO t VALUES (1), (1), (2)")
     assert load(cluster, url) == 3
     run(url, "INSERT INTO t VALUES (1)")
-    assert load(cluster, url) == 1 and not caplog.text
-    run(url, "DELETE FROM t WHERE n = 2")
-    assert load(cluster, url) == 0 and "import-keeps-old-rows" in caplog.text
+    assert load(cluster, url) == 1
+    run(url, "DELETE FROM t", "INSERT INTO t VALUES (1), (1)")
+    assert load(cluster, url) == 2 and in_sql(cluster) == [(1,), (1,)]
+    run(url, "DROP TABLE t", "CREATE TABLE t (n INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    assert load(cluster, url) == 3 and in_sql(cluster) == [(1,)]
 
 
-def test_text_id_keeps_plain_keys_and_need_not_increase(cluster, url):
-    run(url, "CREATE TABLE t (id VARCHAR(9) PRIMARY KEY)", "INSERT INTO t VALUES ('m')")
+def test_rows_without_a_key_are_appended_to_a_declared_stream(cluster, url):
+    topic = cluster.declare_topic("t", key=int, value=dict, partitions=2)
+    run(url, "CREATE TABLE t (n INT)", "INSERT INTO t VALUES (1)")
     load(cluster, url)
-    run(url, "DELETE FROM t", "INSERT INTO t VALUES ('a')")
+    run(url, "UPDATE t SET n = 2")
     load(cluster, url)
-    assert keys(cluster) == [b"m", b"a"]
+    assert sorted((record.value["n"], record.key) for record in topic.read()) == [(1, None), (2, None)]
+
+
+@pytest.mark.parametrize("route", ["declared", "transformed", "other_records"])
+def test_reset_deletes_only_missing_rows_in_the_spelling_of_the_topic(cluster, url, route):
+    def by_id(record):
+        return Record(key=b"%d" % json.loads(record.key)["id"], value=record.value, headers=record.headers)
+
+    if route == "declared":
+        cluster.declare_topic("t", key=int, value=dict, table=True, partitions=2)
+    topic = cluster.create_topic("t", partitions=2, exist_ok=True)
+    if route == "other_records":
+        topic.write(b'{"id":9}', key=b'{"id":9}')
+    options = {"transform": by_id} if route == "transformed" else {}
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
+    load(cluster, url, **options)
+    cluster.connectors.reset("import")
+    run(url, "DELETE FROM t WHERE id = 1")
+    load(cluster, url, **options)
+    with cluster.consumer(stop_at_end=True, auto_offset_reset="earliest") as consumer:
+        consumer.assign([("t", 0), ("t", 1)])
+        parts = [part for _ in iter(lambda: consumer.at_end, True) for part in consumer.poll_columns()]
+    latest = {key: value for part in parts for key, value in zip(part.keys, part.values, strict=True)}
+    left = sorted(json.loads(value)["id"] for value in latest.values() if value)
+    assert left == [2, 9] if route == "other_records" else left == [2]
+
+
+@pytest.mark.parametrize(
+    ("columns", "key"), [("id INT PRIMARY KEY, n INT", None), ("id INT, n INT PRIMARY KEY", "id")]
+)
+def test_position_of_a_poll_needs_the_option(cluster, url, columns, key):
+    run(url, f"CREATE TABLE t ({columns})", "INSERT INTO t VALUES (1, 5)")
+    load(cluster, url, column="id", key="id", settle_ms=0)  # as 0.4.0 ran an endpoint without options
+    run(url, "INSERT INTO t VALUES (2, 6)")
+    with pytest.raises(ConnectorError, match=rf"add --poll id{' --key id' * bool(key)} \(.*new topic"):
+        load(cluster, url)
+    assert load(cluster, url, poll="id", key=key, settle_ms=0) == 1 and keys(cluster) == [b"1", b"2"]
+    cluster.connectors.reset("import")
+    with pytest.raises(ConnectorError, match="filled by polling"):
+        load(cluster, url)
+
+
+@pytest.mark.parametrize("options", [{"key": "n"}, {"settle_ms": 0}, {"select": "SELECT * FROM t"}])
+def test_options_of_polling_need_poll(cluster, url, options):
+    with pytest.raises(ConfigError, match="needs poll"):
+        load(cluster, url, **options)
 
 
 def test_interrupted_import_resumes(url):
@@ -129,17 +212,26 @@ def test_only_default_retention_is_reported(cluster, url, caplog, config):
     assert ("imported-rows-expire" in caplog.text) == (not config)
 
 
-def test_reused_ids_are_reported_but_deleted_rows_are_not(cluster, url, caplog):
+@pytest.mark.parametrize("rows", [0, 1])
+def test_reused_ids_stop_a_poll_but_deleted_rows_do_not(cluster, url, rows):
     column = "INTEGER PRIMARY KEY AUTOINCREMENT" if dialect_of(url) == "sqlite" else "SERIAL PRIMARY KEY"
     create, insert = f"CREATE TABLE t (id {column}, n INT)", "INSERT INTO t (n) VALUES (0)"
     run(url, create, insert, insert)
-    load(cluster, url)
-    run(url, "DELETE FROM t WHERE id = 2")
-    load(cluster, url)
-    assert all("import-misses-changes" in message for message in caplog.messages)
-    run(url, "DROP TABLE t", create, insert)
-    load(cluster, url)
-    assert "query-ids-reused" in caplog.text
+    load(cluster, url, poll="id", settle_ms=0)
+    run(url, f"DELETE FROM t WHERE id > {rows}")
+    load(cluster, url, poll="id", settle_ms=0)
+    run(url, "DROP TABLE t", create, insert, f"DELETE FROM t WHERE id > {rows}")
+    with pytest.raises(ConnectorError, match=r"next 'id' .* is 2, but the position is 2.* reset"):
+        load(cluster, url, poll="id", settle_ms=0)
+    cluster.connectors.reset("import")
+    assert load(cluster, url, poll="id", settle_ms=0) == rows
+
+
+def test_ids_that_the_application_assigns_may_fall(cluster, url):
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
+    load(cluster, url, poll="id", settle_ms=0)
+    run(url, "DELETE FROM t")
+    assert load(cluster, url, poll="id", settle_ms=0) == 0
 
 
 @pytest.mark.parametrize("mode", ["delete", "wal"])

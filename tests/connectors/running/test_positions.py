@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from streamlog import Record, connectors
 from streamlog.connectors.running.positions import (
-    copy_position,
     keep_paused,
+    move_position,
     paused_connectors,
     stored_positions,
 )
@@ -31,9 +31,10 @@ def test_connector_resumes_from_a_copied_position(cluster) -> None:
 
     assert run("old") == 6
     for end in ("in", "out"):
-        copy_position(cluster, f"old-{end}", f"new-{end}")
-    assert stored_positions(cluster)["new-in", "numbers"] == {"number": 3}
+        move_position(cluster, f"old-{end}", f"new-{end}")
+    assert stored_positions(cluster) == {("new-in", "numbers"): {"number": 3}}
+    assert "connect-old-out" not in cluster.groups
     assert run("new") == 0 and written == [b"0", b"1", b"2"]
     keep_paused(cluster, "old-in", True)
-    copy_position(cluster, "old-in", "other")
-    assert paused_connectors(cluster) == {"old-in", "other"}
+    move_position(cluster, "old-in", "other")
+    assert paused_connectors(cluster) == {"other"}

@@ -387,10 +387,12 @@ def test_name_includes_the_address_before_a_later_at_sign(url: str) -> None:
     assert name == same != other
 
 
-def test_url_with_at_sign_resumes_from_its_shorter_name(cluster, caplog) -> None:
+def test_url_with_at_sign_resumes_from_its_shorter_name(cluster) -> None:
     cluster.create_topic("t", partitions=2)
     with cluster.consumer(group_id=f"connect-{endpoints.name_for('t', 'http://b')}") as consumer:
         consumer.assign([("t", 1)])
         consumer.commit({("t", 1): 0})
     name = endpoints.name_in(cluster, "t", "http://h/i?r=a@b")
-    assert cluster.consumer_group(f"connect-{name}").offsets() and "resumes from" in caplog.text
+    assert cluster.consumer_group(f"connect-{name}").offsets()
+    other = endpoints.name_in(cluster, "t", "http://h/other?r=a@b")
+    assert other != name and list(cluster.groups) == [f"connect-{name}"]

@@ -1,8 +1,8 @@
-"""A polling source reports a column that its earlier rows lack. tests/connectors has the same check for SQLite."""
+"""A polling source copies a column that its earlier rows lack. tests/connectors has the same check for SQLite."""
 
 import pytest
 
-from streamlog import connectors, pitfalls
+from streamlog import connectors
 from streamlog.connectors.settings import endpoints
 from tests.connectors.conftest import cluster
 from tests.connectors.databases.helpers import run
@@ -12,7 +12,7 @@ __all__ = ["cluster", "postgresql", "url"]
 
 
 @pytest.mark.parametrize("poll", ["id", "version"])
-def test_column_that_is_added_with_a_default_is_reported(cluster, url, poll) -> None:
+def test_column_that_is_added_with_a_default_is_copied(cluster, url, poll) -> None:
     def connect() -> None:
         with connectors.Worker(cluster) as worker:
             endpoints.add(worker, "import", url, "t", {"table": "t", "poll": poll, "settle_ms": 0})
@@ -22,8 +22,7 @@ def test_column_that_is_added_with_a_default_is_reported(cluster, url, poll) -> 
     connect()
     run(url, "ALTER TABLE t ADD empty_column INT")
     connect()
-    assert pitfalls.take() == []
+    assert cluster.sql("SELECT COUNT(*) AS n FROM TOPIC 't' WHERE id = 1")[0].n == 1
     run(url, "ALTER TABLE t ADD b INT DEFAULT 7", "INSERT INTO t (id, version) VALUES (3, 3)")
     connect()
-    [warning] = pitfalls.take()
-    assert "column 'b'" in warning and "query-column-changed" in warning
+    assert [row.b for row in cluster.sql("SELECT b FROM t")] == [7, 7, 7]

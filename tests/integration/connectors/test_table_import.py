@@ -1,6 +1,7 @@
 """Table imports on database servers, and polling while a transaction is open."""
 
 from contextlib import closing
+from functools import partial
 
 import psycopg
 import pytest
@@ -8,10 +9,11 @@ from sqlalchemy import make_url
 
 from streamlog import connectors
 from streamlog.connectors.databases import query_source
+from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.databases import test_described_imports, test_table_source
 from tests.connectors.databases.helpers import run
-from tests.connectors.importing import VISITS, described
+from tests.connectors.importing import VISITS, copy, described
 from tests.integration.connectors.sql_servers import only_mariadb, only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
@@ -75,23 +77,18 @@ def test_read_only_role_waits_for_a_hidden_transaction(url, monkeypatch):
 
 
 @only_postgresql
-def test_missing_privileges_are_named_until_they_are_granted(url, monkeypatch):
-    warnings = {}
-    monkeypatch.setattr(query_source.pitfalls, "warn", lambda name, *_, **more: warnings.update({name: more}))
+def test_missing_privilege_on_the_sequence_is_logged_until_it_is_granted(url, caplog):
     run(
         url,
         "CREATE TABLE t (id SERIAL PRIMARY KEY)",
         "INSERT INTO t VALUES (DEFAULT), (DEFAULT)",
         "DELETE FROM t WHERE id = 2",
-        "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
-        "CREATE POLICY low ON t USING (id < 9)",
     )
     source = connectors.query(reader_of(url), "t", settle_ms=0)
     next(source({"after": 2}))
-    assert warnings.pop("query-lacks-privilege")
-    run(url, warnings.pop("query-ids-reused")["remedy"].removeprefix("Run "), "ALTER ROLE reader BYPASSRLS")
+    run(url, caplog.messages[0].partition("; run ")[2])
     next(source({"after": 2}))
-    assert not warnings
+    assert len(caplog.messages) == 1
 
 
 @only_postgresql
@@ -116,7 +113,7 @@ def test_invisible_primary_key(cluster, url, options, key):
 
 
 @only_mariadb
-def test_reused_ids_are_noticed_despite_cached_statistics(url, caplog):
+def test_reused_ids_are_noticed_despite_cached_statistics(url):
     run(
         url,
         "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)",
@@ -124,26 +121,36 @@ def test_reused_ids_are_noticed_despite_cached_statistics(url, caplog):
         "SHOW TABLE STATUS",
     )
     run(url, "TRUNCATE t", "INSERT INTO t VALUES ()")
-    next(connectors.query(url, "t")({"after": 3}))
-    assert "query-ids-reused" in caplog.text
+    with pytest.raises(ConnectorError, match="new rows would be skipped"):
+        next(connectors.query(url, "t")({"after": 3}))
+
+
+@only_mariadb
+def test_floats_keep_all_their_digits(cluster, url):
+    numbers = [19.99, 1234567.9, 16777216.0, 0.0, -1.1754944e-38, 3.4028233e38, None]
+    rows = ", ".join(f"({at}, {'NULL' if n is None else n}, 19.99, NULL)" for at, n in enumerate(numbers))
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, f FLOAT, g FLOAT(7, 2), n INT)",
+        f"INSERT INTO t VALUES {rows}",
+    )
+    copy(cluster, connectors.tables(url, "t"))
+    assert list(map(tuple, cluster.sql("SELECT * FROM t ORDER BY id"))) == [
+        (at, number, 19.99, None) for at, number in enumerate(numbers)
+    ]
 
 
 @only_postgresql
-@pytest.mark.parametrize("is_restricted_first", [False, True])
-def test_rows_that_a_new_policy_hides_are_not_deleted(cluster, url, caplog, is_restricted_first):
-    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")
+@pytest.mark.parametrize("source", [connectors.tables, partial(connectors.query, settle_ms=0)])
+def test_row_level_security_stops_the_copy_of_a_table(cluster, url, source):
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
     reader = reader_of(url)
-
-    def imported(*statements):
-        run(url, *statements)
-        with connectors.Worker(cluster) as worker:
-            worker.source("import", connectors.tables(reader, "t"), to="t")
-            worker.run(stop_at_end=True)
-        return sorted(row.id for row in cluster.sql("SELECT id FROM t"))
-
-    if not is_restricted_first:
-        assert imported("SELECT 1") == [1, 2, 3] and not caplog.text
-    imported("ALTER TABLE t ENABLE ROW LEVEL SECURITY", "CREATE POLICY low ON t USING (id < 3)")
-    assert imported("DELETE FROM t WHERE id = 1") == ([2] if is_restricted_first else [1, 2, 3])
-    assert "BYPASSRLS" in caplog.text
-    assert imported("ALTER ROLE reader BYPASSRLS") == [2, 3]
+    copy(cluster, source(reader, "t"))
+    run(url, "ALTER TABLE t ENABLE ROW LEVEL SECURITY", "CREATE POLICY even ON t USING (id % 2 = 0)")
+    run(url, "INSERT INTO t VALUES (3), (4)")
+    with pytest.raises(ConnectorError, match=r"ALTER ROLE reader BYPASSRLS, or poll .* SELECT \* FROM t "):
+        copy(cluster, source(reader, "t"))
+    assert copy(cluster, connectors.query(reader, "SELECT * FROM t", settle_ms=0), to="visible").copied == 2
+    run(url, "ALTER ROLE reader BYPASSRLS")
+    assert copy(cluster, source(reader, "t")).copied == 2
+    assert sorted(row.id for row in cluster.sql("SELECT id FROM t")) == [1, 2, 3, 4]
