@@ -66,14 +66,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Take its date after `CONVERT_TZ`.",
     ),
     Pitfall(
-        "lookup-misses-changes",
-        "A table looks up a view or table, in which a row appears or changes after its lookup.",
-        "To follow the changes, DROP the table with DELETE TOPIC and create it with `JOIN (SELECT * FROM name)`. "
-        "Replace any `LATEST_BY_OFFSET` with `ARG_MAX`, and `rowtime` with a column, as from "
-        "`CREATE STREAM ... AS SELECT *, rowtime AS ts`. "
-        "To keep the row of each record's time, create it with `FOR SYSTEM_TIME AS OF`.",
-    ),
-    Pitfall(
         "star-omits-field",
         "The input of a persistent `SELECT *` has gained a field, which its results lack.",
         "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
@@ -309,22 +309,23 @@ class Planner:
             follows_tables=fills_table and not looks_up,
         )
         use = _Use(query, fills_table, before, True, rules is None, options, is_ksqldb)
+        if stored and stored.options.is_earlier and rules == stored.rules == STANDARD and not rebuilds:
+            # Only this property can have given a query of a simple form these semantics, so it asks for no change.
+            kept = replace(use, options=stored.options)
+            use = kept if self._plan(text, query, parameters, kept, kind, chosen).has_simple_form else use
         try:
-            persistent = self._plan_new(text, query, parameters, use, kind, chosen)
+            persistent = self._plan(text, query, parameters, use, kind, chosen)
         except SqlError as error:
-            changes = replace(use, wants_rows=False)
-            for node in sources_of(query):
-                if self._has_current_rows(node, use):
-                    with suppress(SqlError):
-                        self._plan(text, query, parameters, changes, kind, chosen)
-                        error = _with_history_hint(error, self.topic_of(node.name))
+            for other, hint in self._alternatives(query, use):
+                with suppress(SqlError):
+                    self._plan(text, query, parameters, other, kind, chosen)
+                    message, separator, quotation = str(error).partition("\n")
+                    error = SqlError(
+                        f"{message}. {hint}{separator}{quotation}", line=error.line, column=error.column
+                    )
                     break
             raise error from None
         is_repeated = stored is not None and fingerprint(query_of(stored)) == fingerprint(query)
-        if stored and stored.options.is_earlier and rules == stored.rules == STANDARD and not rebuilds:
-            # Only this property can have given a query of a simple form these semantics, so it asks for no change.
-            use = replace(use, options=stored.options) if persistent.has_simple_form else use
-            persistent = self._plan_new(text, query, parameters, use, kind, chosen)
         # Stored queries are exempt from these checks, because they must continue.
         if isinstance(persistent, SimpleQuery):
             persistent.check_volatile_calls(is_stored=kind is not None)
@@ -336,29 +337,24 @@ class Planner:
             check_windowed_keys(text, query, self._is_windowed_stream)
         return persistent
 
-    def _plan_new(
-        self,
-        text: str,
-        query: syntax.Query,
-        parameters: Parameters,
-        use: _Use,
-        kind: str | None,
-        rules: str | None,
-    ) -> Continuous:
-        """Plan the query of a statement. If its later steps cannot retract rows, its joins are lookups."""
-        try:
-            return self._plan(text, query, parameters, use, kind, rules)
-        except SqlError:
-            if use.options.follows_tables and any(isinstance(part, syntax.Join) for part in parts_of(query)):
-                with suppress(SqlError):
-                    use = replace(use, options=replace(use.options, follows_tables=False))
-                    return self._plan(text, query, parameters, use, kind, rules)
-            raise
-
-    def _has_current_rows(self, node: syntax.TableReference, use: _Use) -> bool:
-        """Return whether a source is read as a table because one of our writers has described it as one."""
-        reading = self._reading(self.topic_of(node.name), use, may_be_table=not node.is_topic)
-        return reading is not None and reading.is_table and not reading.description.is_declared
+    def _alternatives(self, query: syntax.Query, use: _Use) -> Iterator[tuple[_Use, str]]:
+        """Yield the other ways to read the tables of an invalid query, each with the advice to give if it works."""
+        for node in sources_of(query):
+            topic = self.topic_of(node.name)
+            reading = self._reading(topic, use, may_be_table=not node.is_topic)
+            if reading is not None and reading.is_table and not reading.description.is_declared:
+                hint = (
+                    f"This query reads the current rows of {topic}. Its changes are FROM TOPIC '{topic}' in a pull "
+                    f"query, and here the stream of CREATE STREAM changes WITH (kafka_topic='{topic}')"
+                )
+                yield replace(use, wants_rows=False, options=replace(use.options, follows_tables=False)), hint
+                break
+        if use.options.follows_tables:
+            hint = (
+                "This query follows the changes of the tables that it joins. To look up each record's row once, "
+                "write FOR SYSTEM_TIME AS OF the stream's rowtime after the table's name"
+            )
+            yield replace(use, options=replace(use.options, follows_tables=False)), hint
 
     def is_table(self, entry: CatalogueEntry, node: syntax.TableReference) -> bool:
         """Return whether a stored query reads a source as a table, because of a declaration or a description."""
@@ -622,16 +618,6 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
         if source.output_types is not None:
             found[source.name + OUTPUT_TYPES] = msgspec.json.encode(source.output_types).decode()
     return found
-
-
-def _with_history_hint(error: SqlError, topic: str) -> SqlError:
-    """Add the way to read a table's changes to the error of a query that is possible only over those."""
-    message, separator, quotation = str(error).partition("\n")
-    hint = (
-        f". This query reads the current rows of {topic}. Its changes are FROM TOPIC '{topic}' in a pull query, and "
-        f"here the stream of CREATE STREAM changes WITH (kafka_topic='{topic}')"
-    )
-    return SqlError(message + hint + separator + quotation, line=error.line, column=error.column)
 
 
 def _with_range_units(query: syntax.Query) -> syntax.Query:

@@ -43,6 +43,8 @@ VIEWS = {
     "join by an array": f"SELECT ARRAY[u.age] AS ages, COUNT(*) AS n {JOINED.format('')} GROUP BY ARRAY[u.age]",
     "join as one group": f"SELECT SUM(u.age) AS total {JOINED.format('LEFT')}",
     "join with a time": f"SELECT u.city, MAX(o.rowtime) AS seen {JOINED.format('')} GROUP BY u.city",
+    "join in order": "SELECT u.city, LATEST_BY_OFFSET(o.cents) AS last, EARLIEST_BY_OFFSET(o.who) AS first "
+    f"{JOINED.format('LEFT')} GROUP BY u.city",
     "join on the key": "SELECT o.key, SUM(u.age) AS n FROM orders o LEFT JOIN users u ON o.key = u.key GROUP BY o.key",
 }
 
@@ -79,6 +81,7 @@ def write(cluster, users, seed, has_nulls=True):
     for name in names:
         row = {"city": choose(["Oslo", "Rome", *null]), "age": choose([20, 30, *null * 2])}
         send(cluster, users, (name, choose([row, row, *null])))
+    start_ms = int(time.time() * 1000) + 1
     with cluster.producer() as producer:
         for number in range(9):
             key = choose([*names, *null])
@@ -88,6 +91,7 @@ def write(cluster, users, seed, has_nulls=True):
                 json.dumps(value).encode(),
                 key=key and key.encode(),
                 partition=None if key else number % 3,
+                timestamp=start_ms + number,  # the order of ties between partitions is undefined
             )
 
 
@@ -190,6 +194,22 @@ def test_records_with_keys_close_the_window_of_the_null_group(cluster):
                 "orders", b"{}", key=b"%d" % partition, partition=partition, timestamp=start_ms + 1000
             )
     assert bag(cluster, "SELECT key, n FROM v") == {(None, 3): 1}
+
+
+def test_followed_join_keeps_the_order_of_offsets_across_a_restart(tmp_path):
+    start_ms = int(time.time() * 1000)
+    for cents, city in enumerate(["Oslo", "Rome", "Bern"]):
+        with streamlog.open(tmp_path, sync="off") as cluster:
+            if not cents:
+                create_sources(cluster, "sql")
+                cluster.sql(f"CREATE TABLE v AS {VIEWS['join in order']}")
+            cluster.sql("INSERT INTO users VALUES ('ann', ?, 1)", city)
+            cluster.sql(
+                "INSERT INTO orders (key, who, cents, rowtime) VALUES ('1', 'ann', ?, ?)",
+                cents,
+                start_ms - cents,
+            )
+            assert bag(cluster, "SELECT * FROM v") == {(city, cents, "ann"): 1}
 
 
 def test_option_drops_the_null_group(cluster):

@@ -45,28 +45,17 @@ def table_becomes_versioned(shop, way):
     assert not warned()
 
 
-@follows("[lookup-misses-changes]", ways="subquery temporal")
-def view_changes_after_its_lookup(shop, way):
-    def total():
-        return shop.sql("SELECT n FROM result")[0].n
-
+@follows("This query follows the changes of the tables")
+def join_cannot_follow(shop):
     pricing = Pricing(shop.cluster)
-    create = "CREATE TABLE result AS SELECT p.id, SUM(v.n) AS n FROM pickups p JOIN {} v ON p.key = v.farm GROUP BY p.id"
-    shop.sql("""CREATE STREAM changes WITH (kafka_topic='prices');
-        CREATE TABLE sums AS SELECT key AS farm, SUM(cents) AS n FROM changes GROUP BY key""")
-    shop.cluster.topic("sums").alter_config(min_compaction_lag_ms="7d")
-    shop.sql(create.format("sums"))
+    create = "CREATE TABLE result AS SELECT p.id, LATEST_BY_OFFSET(v.cents, 2) AS n FROM pickups p JOIN prices {} v "
+    create += "ON p.key = v.key GROUP BY p.id"
+    assert "FOR SYSTEM_TIME AS OF" in shop.error(shop.sql, create.format(""))
+    shop.sql(create.format(AS_OF))
     pricing.price(0, 0, 40)
     pricing.pickup(0, 2)
-    assert total() == 40
     pricing.price(0, 4, 50)
-    assert total() == 40
-    subquery = quoted(shop.warning("lookup-misses-changes"), r"\(SELECT .*?\)").replace("name", "sums")
-    shop.sql("DROP TABLE result DELETE TOPIC")
-    shop.sql(create.format(subquery if way == "subquery" else f"sums {AS_OF}"))
-    pricing.price(0, 6, 60)
-    assert total() == (150 if way == "subquery" else 40)
-    assert "lookup-misses-changes" not in warned()
+    assert [row.n for row in shop.sql("SELECT n FROM result")] == [[40]]
 
 
 @follows("To use the view's current rows", ways="subquery table")

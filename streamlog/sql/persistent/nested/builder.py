@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.scan import ROW_ORDER
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import GRACE_MS, RankSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.inputs import flow_of
@@ -162,6 +163,8 @@ class FlowBuilder:
             node = node.parents[0]
         assert isinstance(node, SourceNode)
         node.drives_time = True
+        if scan.column(ROW_ORDER) in names:
+            flow = stateless_steps.with_order(flow, scan.column(ROW_ORDER), side.source.name)
         grace_ms = next(
             candidate for candidate in (self._grace_ms, side.grace_ms, GRACE_MS) if candidate is not None
         )

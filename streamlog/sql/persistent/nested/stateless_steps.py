@@ -8,16 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.window_tables import bound_column, bound_offset_ms, window_starts
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.formats.event_time import milliseconds
-from streamlog.sql.functions.types import SqlType, needs_promotion, promoted, widened
+from streamlog.sql.functions.types import STRING, SqlType, needs_promotion, promoted, widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, schema_of, updating
@@ -37,7 +38,7 @@ from streamlog.streams.for_sql.programs import (
     Operate,
     StreamOrTable,
 )
-from streamlog.streams.for_sql.rows import ColumnFunction, RowBatch, has_none
+from streamlog.streams.for_sql.rows import ColumnFunction, RowBatch, has_none, running_max
 from streamlog.streams.for_sql.steps import computed
 
 if TYPE_CHECKING:
@@ -47,6 +48,26 @@ if TYPE_CHECKING:
 def where(step: StepContext, flow: RowFlow, condition: syntax.Expression) -> RowFlow:
     """Keep the rows that satisfy a condition. A row of a table that stops satisfying it is deleted."""
     return replace(flow, of=flow.of.filter(is_true(step.rows(flow.schema).of(condition))))
+
+
+def with_order(flow: RowFlow, name: str, topic: str) -> RowFlow:
+    """Add a column that sorts the records of a source by their partition's time, and then by their position."""
+    schema = schema_of({**flow.schema.columns, name: STRING}, flow.schema.unsure)
+
+    def operate(task: Task, rows: RowBatch) -> RowBatch:
+        times = running_max(rows.timestamps, task.time.committed_input_ms.get(topic, -1))
+        places = zip(rows.shown, times, map(task.origin, rows.order), strict=True)
+        return rows.with_values(
+            [
+                schema.type(*astuple(row), f"{time_ms + 1:016x}{tp.partition:08x}{offset:016x}")
+                for row, time_ms, (tp, offset) in places
+            ]
+        )
+
+    program = flow.of.program
+    node = program.add(Node("order", [flow.of.node], lambda task: partial(operate, task), asks=[VALUES]))
+    of = program.stream(node, flow.of.key_format, program.format(schema.type, "value"))
+    return replace(flow, of=of, schema=schema)
 
 
 def _with_names(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:

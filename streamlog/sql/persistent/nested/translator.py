@@ -18,10 +18,12 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, Named, Plan
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Named, Plan
 from streamlog.sql.columns.precedence import with_precedence
+from streamlog.sql.columns.scan import ROW_ORDER
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
-from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, UNKNOWN, SqlType, either
+from streamlog.sql.functions.aggregates import AGGREGATES
+from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, STRING, UNKNOWN, SqlType, either
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import (
     changed,
@@ -56,6 +58,7 @@ from streamlog.sql.typedefs import Block, Parameters
 
 RESULT: Final = "query."
 """The prefix of the result columns of a query."""
+_BY_ORDER: Final = {"LATEST_BY_OFFSET": "ARG_MAX", "EARLIEST_BY_OFFSET": "ARG_MIN"}
 
 
 class NamedRelation(NamedTuple):
@@ -196,9 +199,11 @@ class QueryTranslator:
         query = with_cell_text(
             with_precedence(query, aliases, tables), tables, self._parameters, stores_rows=True
         )
+        joined = [side for side in found if isinstance(side, QuerySource) and side.is_table]
+        has_order = len(joined) == len(found) - 1 and any(side.is_followed for side in joined)
         inputs = []
         for source, resolved in zip(sources, found, strict=True):
-            rows = _scan(source, resolved) if isinstance(resolved, QuerySource) else resolved
+            rows = _scan(source, resolved, has_order) if isinstance(resolved, QuerySource) else resolved
             inputs.append(rows if source.windows is None else self._window_table(rows, source.windows))
         return query, inputs
 
@@ -424,7 +429,9 @@ class QueryTranslator:
             relation = Windows(window, (relation,), {**relation.columns, **WINDOW_TYPES}, window, time, by)
             keys |= {name: syntax.Name(WINDOW + name) for name in WINDOW_COLUMNS}
         calls = {
-            f"aggregate {number}": replace(call, arguments=_resolved(plan.rows, call.arguments))
+            f"aggregate {number}": _by_order(
+                replace(call, arguments=_resolved(plan.rows, call.arguments)), relation
+            )
             for number, call in enumerate(plan.calls)
         }
         columns = {name: plan.results.check(syntax.Name(name)).type for name in (*keys, *calls)}
@@ -488,10 +495,22 @@ def _resolved(scope: ExpressionEvaluator, tree: Any) -> Any:
     return changed(tree, column)
 
 
-def _scan(source: syntax.TableReference, side: QuerySource) -> NamedRelation:
+def _scan(source: syntax.TableReference, side: QuerySource, has_order: bool) -> NamedRelation:
     scan = Scan(source, (), {}, side)
-    scan.columns = {scan.column(name): type for name, type in side.source.columns.items()}
-    return NamedRelation(scan, {name: scan.column(name) for name in side.source.columns}, side.source.shown)
+    types = {**side.source.columns, **({ROW_ORDER: STRING} if has_order and not side.is_table else {})}
+    scan.columns = {scan.column(name): type for name, type in types.items()}
+    return NamedRelation(scan, {name: scan.column(name) for name in types}, side.source.shown)
+
+
+def _by_order(call: AggregateCall, relation: Relation) -> AggregateCall:
+    """Replace an aggregate such as LATEST_BY_OFFSET(x) with one that can retract the rows of a followed join."""
+    about = AGGREGATES.get(_BY_ORDER.get(call.about.name, ""))
+    column = next((name for name in relation.columns if name.endswith(f".{ROW_ORDER}")), None)
+    if about is None or column is None or call.constants:
+        return call
+    # The unmatched rows of the table in an outer join come from no record.
+    arguments = (*call.arguments, syntax.Call("COALESCE", (syntax.Name(column), syntax.Literal(""))))
+    return AggregateCall(about, about.make(None), arguments, call.type, types=(*call.types, STRING))
 
 
 def _table(rows: NamedRelation) -> Scan | None:

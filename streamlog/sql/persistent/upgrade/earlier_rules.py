@@ -46,9 +46,10 @@ def explained(context: Context, entry: CatalogueEntry) -> list[str]:
         for name in sorted(context.planner.lookups(entry))
     ]
     if entry.options.is_earlier:
-        lines.append(
-            "stored options: it keeps the semantics, lookups, column types and layout of an earlier release"
-        )
+        lines += [
+            "stored options: it keeps the semantics, lookups, column types and layout of an earlier release",
+            "  a value that cannot be converted becomes NULL, and undeclared integers are divided as integers",
+        ]
     if entry.earlier_rules:
         remedy = f"run REBUILD {entry.name}"
         if entry.into is not None or target.declared.kind == "STREAM":
