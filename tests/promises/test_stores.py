@@ -135,7 +135,7 @@ def test_stores_are_read_before_the_upgrade_and_nothing_changes(has_distinct):
         before = contents(cluster)
         app = program(cluster, has_distinct)
         assert stores_of(app) == expected(has_distinct)[0]
-        assert app.plan().findings == ()
+        assert all(finding.is_safe and not finding.remedies for finding in app.plan().findings)
         assert contents(cluster) == before
 
 

@@ -35,6 +35,7 @@ from tests.promises.query_rules import start_query_rules
 from tests.promises.stores import WITHOUT_DISTINCT, start_stores
 from tests.promises.table_readers import start_table_readers
 from tests.promises.uuid_keys import start_uuid_keys
+from tests.promises.windows import start_windows
 
 LINE_CHARACTERS_MAX = 118
 WITHOUT_NESTED_QUERIES = ("a4b9e957",)
@@ -76,6 +77,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "stores": partial(start_stores, release not in WITHOUT_DISTINCT),
         "table-readers": start_table_readers,
         "uuid-keys": start_uuid_keys,
+        "windows": start_windows,
     }
 
 
