@@ -59,6 +59,8 @@ class Options(Struct, frozen=True, kw_only=True):
     idle_timeout_ms: int | None
     input_delay_ms: int
     skip_idle_partitions: bool | None
+    max_ahead_ms: int = 3_600_000
+    """A record that is further ahead of both the wall clock and stream time does not advance stream time."""
     output_acks: str = "all"
     """The `acks` of outputs and repartition topics without `exactly_once`. Only a benchmark changes it."""
 
@@ -131,6 +133,12 @@ class Program:
     def subject(self) -> str:
         """The subject of warnings about the program, such as "application 'shop'"."""
         return f"{self.hooks.kind} {self.name!r}"
+
+    @property
+    def ahead_ms(self) -> int:
+        """The option `max_ahead_ms`, or the `max_ahead` of a source if that allows more."""
+        rules = [node.time_rule for node in self.topology.nodes if isinstance(node, SourceNode)]
+        return max([self.options.max_ahead_ms, *(rule.max_ahead_ms or 0 for rule in rules if rule)])
 
     @property
     def has_cluster(self) -> bool:

@@ -18,6 +18,7 @@ from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import HeadersLike, Record, TopicPartition
+from streamlog.streams.rows.lateness import ENDLESS_MS
 from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.testing.records import deserialized
 from streamlog.testing.topology_formats import TopicFormats
@@ -88,7 +89,7 @@ class TopologyDriver:
                 )
             self._producer = internal_producer(self._cluster, **any_size(self._cluster))
             cleanup.callback(setattr, app.program, "options", app.program.options)
-            app.program.options = replace(app.program.options, state_dir=None)
+            app.program.options = replace(app.program.options, state_dir=None, max_ahead_ms=ENDLESS_MS)
             if app.program.schema_formats and not app.program.has_unopened_directory:
                 use_registry_of(self._cluster, app.cluster)  # the test may have registered schemas there
             app.program.use_schemas_of(self._cluster)

@@ -16,7 +16,7 @@ from streamlog.client.services.internals import runtime_of
 from streamlog.streams.tasks import window_archive
 from streamlog.testing import read_records
 from tests.laws.cells import cells
-from tests.streams.scenes import DAY, HOUR, KEYS, MINUTE, START, warned
+from tests.streams.scenes import DAY, HOUR, KEYS, MINUTE, START
 
 
 @dataclass
@@ -49,13 +49,17 @@ class Application:
     def __call__(self, cluster, sales):
         app = Streams(cluster, "totals", **self._options)
         stream = app.stream(sales)
-        windowed = (stream.group_by(col.shop) if self._is_moved else stream.group_by_key()).window(self.windows)
+        windowed = (stream.group_by(col.shop) if self._is_moved else stream.group_by_key()).window(
+            self.windows
+        )
         table = windowed.count("n") if self._aggregate is None else windowed.aggregate("n", self._aggregate)
         (table.emit("final") if self.is_final else table).to("out")
         app.run(stop_at_end=True)
         records = {record.key.decode(): record.value for record in read_records(cluster, "out")}
-        found = {(key[0], int(key[2:].partition("-")[0])): int(n) for key, n in records.items() if n is not None}
-        if isinstance(self.windows, type(tumbling("1d"))) and not self.is_final:
+        found = {
+            (key[0], int(key[2:].partition("-")[0])): int(n) for key, n in records.items() if n is not None
+        }
+        if isinstance(self.windows, type(tumbling("1d"))) and not (self.is_final or self.windows.has_keep):
             assert {(key, window.start_ms): window.value for key, window in app.store("n").items()} == found
         return found
 
@@ -73,7 +77,9 @@ class Query:
         return found
 
 
-DAILY = "SELECT shop, WINDOWSTART AS first, COUNT(*) AS n FROM sales WINDOW TUMBLING (SIZE 1 DAY) GROUP BY shop"
+DAILY = (
+    "SELECT shop, WINDOWSTART AS first, COUNT(*) AS n FROM sales WINDOW TUMBLING (SIZE 1 DAY) GROUP BY shop"
+)
 NESTED = (
     "SELECT shop, UNIX_TIMESTAMP(window_start) AS first, COUNT(*) AS n "
     "FROM TABLE(TUMBLE(TABLE sales, DESCRIPTOR(ROWTIME), INTERVAL '1' DAY)) GROUP BY shop, window_start, window_end"
@@ -109,23 +115,34 @@ ORDERS = {
 
 def write(cluster, sales):
     topic = cluster.declare_topic("sales", key=str, value=Sale, partitions=2)
+    topic.alter_config({"message.timestamp.after.max.ms": 2**62})
     with cluster.producer() as producer:
         for sale in sales:
             producer.send(topic, sale, key=sale.shop, timestamp=sale.at)
     return topic
 
 
+def has_directory(program, backend, **_):
+    return (program, backend) != ("disk", "kafka")
+
+
+def late_notice(warned):
+    messages = warned.take()
+    assert all("too late" in message for message in messages)
+    return " ".join(messages)
+
+
 def expected(program, sales):
     return dict(program.expected(sales if program.is_final else sales + LAST))
 
 
-@cells(program=LASTING | LIMITED, order=ORDERS, sample=28)
+@cells(program=LASTING | LIMITED, order=ORDERS, sample=28, where=has_directory)
 def test_no_existing_record_is_late(cluster, program, order):
     assert program(cluster, write(cluster, order + LAST)) == expected(program, order)
     assert "totals-late" not in cluster.topics
 
 
-@cells(program=LASTING, order=ORDERS, sample=16)
+@cells(program=LASTING, order=ORDERS, sample=16, where=has_directory)
 def test_windows_take_late_records_across_restarts(cluster, program, order, monkeypatch):
     monkeypatch.setattr(window_archive, "BLOCK_ENTRIES", 1)  # blocks are split as the windows grow
     program(cluster, write(cluster, LAST + order[:30]))
@@ -133,21 +150,25 @@ def test_windows_take_late_records_across_restarts(cluster, program, order, monk
 
 
 @cells(program=LIMITED | {"kept": Application(tumbling("1d", keep="1d"), is_moved=True)})
-def test_record_that_is_too_late_is_set_aside(cluster, program):
+def test_record_that_is_too_late_is_set_aside(cluster, program, warned):
     program(cluster, write(cluster, SALES + LAST))
     topic = write(cluster, [Sale("a", START + HOUR)])
     for _ in range(2):
         assert program(cluster, topic) == expected(program, SALES)
     (late,) = read_records(cluster, "totals-late")
-    assert (late.key, late.value, late.timestamp) == (b"a", b'{"shop":"a","at":%d}' % (START + HOUR), START + HOUR)
-    assert "'totals-late'" in warned()["late-records"]
+    assert (late.key, late.value, late.timestamp) == (
+        b"a",
+        b'{"shop":"a","at":%d}' % (START + HOUR),
+        START + HOUR,
+    )
+    assert "'totals-late'" in late_notice(warned)
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
-def test_explicit_grace_period_drops_with_a_notice(cluster, is_moved):
+def test_explicit_grace_period_drops_with_a_notice(cluster, is_moved, warned):
     program = Application(tumbling("1d", grace="1h"), is_moved=is_moved)
     assert program(cluster, write(cluster, [*SALES, *LAST, Sale("a", START)])) == expected(program, SALES)
-    assert "totals-late" not in cluster.topics and "dropped 1 record" in warned()["late-records"]
+    assert "totals-late" not in cluster.topics and "dropped 1 record" in late_notice(warned)
 
 
 STRICT = {
@@ -168,7 +189,7 @@ def test_record_from_a_wrong_clock_closes_nothing(cluster, program, restarts):
 
 
 @cells(how={"inner": "join", "left": "left_join"}, order=ORDERS, sample=8)
-def test_join_finds_all_pairs_or_sets_the_record_aside(cluster, how, order):
+def test_join_finds_all_pairs_or_sets_the_record_aside(cluster, how, order, warned):
     def run():
         app = Streams(cluster, "pairs")
         getattr(app.stream(sales), how)(app.stream(payments), lambda sale, paid: paid, within="10s").to("out")
@@ -179,7 +200,10 @@ def test_join_finds_all_pairs_or_sets_the_record_aside(cluster, how, order):
         for sale in some:
             payments.write(sale.at, key=sale.shop, timestamp=sale.at + 1)
 
-    sales, payments = write(cluster, order + LAST), cluster.declare_topic("paid", key=str, value=int, partitions=2)
+    sales, payments = (
+        write(cluster, order + LAST),
+        cluster.declare_topic("paid", key=str, value=int, partitions=2),
+    )
     pay(SALES + LAST)
     assert run() == sorted(sale.at for sale in SALES + LAST)
     newer = [Sale(shop, LAST[0].at + MINUTE) for shop in KEYS]
@@ -187,11 +211,11 @@ def test_join_finds_all_pairs_or_sets_the_record_aside(cluster, how, order):
     pay([LAST[0], SALES[0]])  # a minute late, and days late
     assert run() == sorted(sale.at for sale in [*SALES, *LAST, *newer, LAST[0]])
     assert [int(record.value) for record in read_records(cluster, "pairs-late")] == [START]
-    assert list(warned()) == ["late-records"]
+    assert late_notice(warned)
 
 
 @cells(order=ORDERS)
-def test_over_sorts_the_existing_rows_and_sets_later_ones_aside(cluster, order):
+def test_over_sorts_the_existing_rows_and_sets_later_ones_aside(cluster, order, warned):
     write(cluster, order + LAST)
     over = "COUNT(*) OVER (PARTITION BY shop ORDER BY ROWTIME ROWS UNBOUNDED PRECEDING)"
     cluster.sql(f"CREATE STREAM running AS SELECT shop, at, {over} AS n FROM sales")
@@ -201,4 +225,4 @@ def test_over_sorts_the_existing_rows_and_sets_later_ones_aside(cluster, order):
     rows = cluster.sql("SELECT * FROM running")
     assert len(list(rows)) == len(numbers) and "running-late" in rows.warnings[0].message
     assert [record.timestamp for record in read_records(cluster, "running-late")] == [START + HOUR]
-    assert list(warned()) == ["late-records"]
+    assert late_notice(warned)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from streamlog import ConfigError
+from streamlog.errors import ConfigError
 from tests.promises.archives import archives, extract, open_after
 from tests.promises.windows import DAY_MS, FIRST_MS, SHOPS, program, sell
 from tests.streams.scenes import latest, warned, written
@@ -26,7 +26,7 @@ def test_reader_sees_the_windows_that_were_kept():
 
 
 def test_evicted_windows_stay_closed_until_a_rebuild():
-    with open_after(4, sync="off") as cluster:
+    with open_after(5 * 24, sync="off") as cluster:
         sell(cluster, 9, 4, 1), sell(cluster, 1, topic="returns")
         for _ in range(2):
             (app := program(cluster)).run(stop_at_end=True)
@@ -38,11 +38,19 @@ def test_evicted_windows_stay_closed_until_a_rebuild():
             app.store("daily").windows("a", since=FIRST_MS)
         app.reset("daily")
         sell(cluster, 0), app.run(stop_at_end=True)
-        assert [window.value for window in app.store("daily").windows("a", since=FIRST_MS)] == [3, 3, 2, 2, 3, 2, 1]
+        assert [window.value for window in app.store("daily").windows("a", since=FIRST_MS)] == [
+            3,
+            3,
+            2,
+            2,
+            3,
+            2,
+            1,
+        ]
 
 
 def test_query_does_not_replace_an_evicted_window_by_a_partial_one():
-    with open_after(4, sync="off") as cluster:
+    with open_after(5 * 24, sync="off") as cluster:
         sell(cluster, 9, 5, 1)
         rows = cluster.sql("SELECT n FROM days WHERE shop = 'a' ORDER BY WINDOWSTART")
         assert [row.n for row in rows] == [2, 2, 2, 2, 2, 3, 1] and "days-late" in rows.warnings[0].message

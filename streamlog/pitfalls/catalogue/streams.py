@@ -49,12 +49,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Allow the registry's user to register the application's subject.",
     ),
     Pitfall(
-        "several-event-times",
-        "A topic is read with more than one event time but can be ordered by only one, so joins and merges "
-        "can miss records.",
-        "Write one of the streams to a topic of its own and read that.",
-    ),
-    Pitfall(
         "join-sees-later-rows",
         "Records return through a repartition topic to the task that read them, so a table that they join can "
         "already have later rows.",
@@ -95,11 +89,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "have a time zone.",
         "Give them their zone, even if it is UTC, as in `timestamp=lambda event: "
         "event.time.replace(tzinfo=ZoneInfo(ZONE))`. Parse strings with `datetime.fromisoformat` first.",
-    ),
-    Pitfall(
-        "results-wait-for-grace",
-        "Final results or unmatched records wait for a grace period that is longer than the input so far.",
-        "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`.",
     ),
     Pitfall(
         "store-key-split",
@@ -148,12 +137,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Run or RESUME that query, and PAUSE the join until then.",
     ),
     Pitfall(
-        "upstream-query-not-visible",
-        "A query may not see the progress of another query that writes its input, whose results can therefore "
-        "be late.",
-        "Allow Describe on that query's group and topics.",
-    ),
-    Pitfall(
         "internal-topic-under-replicated",
         "An internal topic has fewer replicas than its inputs, so the loss of a broker can destroy its records.",
         "Add replicas with kafka-reassign-partitions.sh or `cluster.reassign()`.",
@@ -165,13 +148,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Set the options that the warning lists.",
     ),
     Pitfall(
-        "windows-evicted",
-        "A range of windows is read from a store that has evicted some of them.",
-        "Increase `keep=` and rebuild the store with `app.reset(store)`, or pass `since=store.kept_since_ms`.",
-    ),
-    Pitfall(
-        "idle-partition-holds-results",
-        "An input partition without new records holds back final results or unmatched records.",
+        "results-held-back",
+        "Final results or unmatched records wait for an input partition without new records, or for a grace "
+        "period that is longer than the input so far.",
         "To release them, pass `skip_idle_partitions=True` to `Streams`; older records that the partition "
         "receives afterwards are late. To keep waiting, pass False.",
     ),

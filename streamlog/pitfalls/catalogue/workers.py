@@ -7,7 +7,7 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "late-records",
-        "Records that arrive after their windows have closed are dropped.",
+        "Records arrive after their windows have closed. They go to NAME-late, or are dropped under a grace period.",
         "Increase grace to include late records, or set late='topic' to keep them. To count the dropped ones, call "
         "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
     ),

@@ -88,5 +88,5 @@ class ColumnTimeRule(TimeRule):
         }
         times = [-1 if time_ms is None else time_ms for time_ms in times]
         if self.max_ahead_ms is not None:
-            self.check_all(times, errors, wall_ms)
+            self.check_all(times, errors, columns.timestamps or [], wall_ms)
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})

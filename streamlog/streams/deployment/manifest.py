@@ -4,7 +4,10 @@
     position:    the committed offsets at the first commit or the last clean stop (`Position`)
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
-    evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted
+    evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted,
+                 and under -1 the last one that was evicted because its input was deleted
+    scanned:NAME:PARTITION  the time at which a large input was last searched for the records of this store's windows
+    first-pass:  present until the records that existed at the first start have been processed as a backfill
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
     outputs:     the version of the steps that has filled each output of a table (see `table_outputs.py`)
     outdated:OUT present if this output topic may have rows that the current steps would not have written
@@ -30,6 +33,8 @@ SWAP: Final = "swap:"
 GROWN: Final = "grown:"
 EVICTED: Final = "evicted:"
 BACKFILLS: Final = "backfills:"
+FIRST_PASS: Final = "first-pass:"
+SCANNED: Final = "scanned:"
 OUTPUTS: Final = "outputs:"
 OUTDATED: Final = "outdated:"
 

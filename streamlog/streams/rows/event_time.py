@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date, datetime, timedelta
+from operator import sub
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -65,18 +66,30 @@ class TimeRule:
             times = self._select(self._column, columns.values or [], errors)
             if self.window_zone is not None:
                 check_zone(columns.topic, times[:1] + times[-1:], self.window_zone)
-        self.check_all(times, errors, wall_ms)
+        self.check_all(times, errors, columns.timestamps or [], wall_ms)
         if self._column is not None:
             check_unit(f"topic {columns.topic!r}", times)
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
 
-    def check_all(self, times: list[Any], errors: dict[int, Exception], wall_ms: int) -> None:
-        """Convert times to milliseconds in place. An invalid one becomes -1, and gets an error under its index."""
-        last_ms = LAST_MS if self.max_ahead_ms is None else wall_ms + self.max_ahead_ms
-        if types_in(times) != {int} or min(times) < 0 or max(times) > last_ms:
+    def check_all(
+        self, times: list[Any], errors: dict[int, Exception], timestamps: Sequence[int], wall_ms: int
+    ) -> None:
+        """Convert times to milliseconds in place. An invalid one becomes -1, and gets an error under its index.
+
+        `max_ahead` counts from a record's own timestamp if that is earlier, so that a rebuild decides alike.
+        """
+        ahead_ms = self.max_ahead_ms
+        last_ms = LAST_MS if ahead_ms is None else wall_ms + ahead_ms
+        if (
+            types_in(times) != {int}
+            or min(times) < 0
+            or max(times) > last_ms
+            or (ahead_ms is not None and max(map(sub, times, timestamps), default=0) > ahead_ms)
+        ):
             for index, time in enumerate(times):
                 try:
-                    times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), wall_ms)
+                    written_ms = min(wall_ms, timestamps[index]) if timestamps else wall_ms
+                    times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), written_ms)
                 except Exception as error:
                     times[index], errors[index] = -1, error
 

@@ -12,9 +12,10 @@ This module decides where each mechanism is needed, so that other programs do no
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from streamlog.errors import ConfigError
 from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.rows.links import NO_LINKS, Links
 from streamlog.streams.rows.topology import (
@@ -27,6 +28,7 @@ from streamlog.streams.rows.topology import (
     Subtopology,
     reached,
     reads_values,
+    upstream_of,
 )
 
 
@@ -91,9 +93,11 @@ class Timing:
         links: Links = NO_LINKS,
         sorted_topics: Iterable[str] = (),
         skips_idle: bool = False,
+        output_partitions: Mapping[str, int] | None = None,
     ) -> None:
         """Analyze a plan. `sorted_topics` are repartition topics that an earlier plan has partly read by time."""
         self.plans, self.links = plans, links
+        self._output_partitions = output_partitions or {}
         self.reads_values = reads_values(nodes)
         self.readers = {topic: plan for plan in plans for topic in plan.sources}
         self.moves = {topic: move for plan in plans for move, topic in plan.sends.items()}
@@ -102,6 +106,7 @@ class Timing:
         self.senders: dict[str, tuple[Lineage, Subtopology]] = {}
         self.skips_idle = skips_idle and any(node.holds_results for node in nodes)
         self.skipping: set[str] = set()
+        self._choose_rules(nodes)
         self._trace(nodes)
         if self.skips_idle:  # the first pass finds these inputs, and the second gives their steps a watermark
             topics = {topic for node in nodes if node.holds_results for topic in self.lineages[node].topics}
@@ -123,7 +128,7 @@ class Timing:
         self.watched = self.awaited | self.watermarked.intersection(self.moves)
         """The repartition topics whose readers follow the progress of the writers."""
         self.rekeying = set(filter(self._mixes_keys, plans))
-        """The plans whose tasks write the same keys to an output, so that their records must be merged by time."""
+        """The plans whose tasks write to the same partitions of an output, and so are merged by time."""
         self.merged = {plan for plan in plans if plan in self.rekeying or self._is_merged(plan)}
         """The plans whose input partitions are merged by time."""
         self.tracked = {plan for plan in plans if self.outputs or plan in self.merged or self._has_time(plan)}
@@ -155,27 +160,31 @@ class Timing:
         }
         """The order of a plan's topics at equal times."""
 
-    def warnings(self) -> Iterator[tuple[str, str, str]]:
-        """Yield a warning's name, topic and message for each part whose results can depend on batches."""
-        for topic, rule in self.rules.items():
-            plan = self.readers[topic]
-            others = [node for node in plan.sources[topic] if getattr(node, "time_rule", None) != rule]
-            if others and any(
-                node.meets or node.kind == "merge" for plan in self.plans for node in plan.nodes
-            ):
-                message = (
-                    "the topic is read with more than one event time, but can be ordered by only one, so "
-                    "joins and merges can miss records"
+    def _choose_rules(self, nodes: Sequence[Node]) -> None:
+        """Choose the event time by which each topic is ordered, or raise ConfigError if it needs two."""
+        merged = upstream_of(node for node in nodes if node.meets or node.kind == "merge")
+        for topic, plan in self.readers.items():
+            sources = [node for node in plan.sources[topic] if isinstance(node, SourceNode)]
+            needed = [node.time_rule for node in sources if node in merged]
+            if any(rule != needed[0] for rule in needed):
+                raise ConfigError(
+                    f"topic {topic!r} reaches joins or merges with more than one event time, but can be ordered by "
+                    "only one, so they would miss records. Write one of the streams to a topic of its own, and read that",
+                    option="timestamp",
+                    value=topic,
+                    allowed="one event time for each topic",
                 )
-                yield "several-event-times", topic, message
+            if (
+                rule := needed[0]
+                if needed
+                else next(filter(None, (node.time_rule for node in sources)), None)
+            ):
+                self.rules[topic] = rule
 
     def _trace(self, nodes: Sequence[Node]) -> None:
         topics = {node: topic for plan in self.plans for topic, some in plan.sources.items() for node in some}
         plans = {node: plan for plan in self.plans for node in plan.nodes}
         outputs: dict[Node, Lineage] = {}
-        for node in nodes:
-            if isinstance(node, SourceNode) and node.time_rule is not None:
-                self.rules.setdefault(topics[node], node.time_rule)
         for node in nodes:
             topic = topics.get(node)
             if topic is None:
@@ -255,7 +264,11 @@ class Timing:
 
     def _mixes_keys(self, plan: Subtopology) -> bool:
         sinks = (node for node in plan.nodes if node.kind == "to")
-        return plan.partitions > 1 and any(self.lineages[node].is_rekeyed for node in sinks)
+        return plan.partitions > 1 and any(
+            self.lineages[node].is_rekeyed
+            or self._output_partitions.get(node.output or "", 0) % plan.partitions
+            for node in sinks
+        )
 
     def _has_time(self, plan: Subtopology) -> bool:
         return any(

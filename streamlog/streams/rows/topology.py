@@ -142,6 +142,8 @@ class Node:
         self.store = store
         self.topic = topic
         """For a source, the topic that it reads."""
+        self.output: str | None = None
+        """For a sink, the topic that it writes, unless a function chooses that."""
         self.format = format
         """For a source or a sink, the format of the values."""
         self.key_format: Format | None = None
@@ -157,6 +159,8 @@ class Node:
         """Whether it reads the values of its rows or, unless it is a source, passes them on."""
         self.delay_ms = delay_ms
         """The longest stream time for which it holds a result back."""
+        self.shift_ms = 0
+        """The largest amount by which it changes a timestamp, if that is known."""
         self.reach_ms = 0
         """For a stream join, the part of `delay_ms` that is not a grace period."""
         self.holds_results = delay_ms > 0

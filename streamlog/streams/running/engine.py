@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import nullcontext
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.services.internals import backend_of, processing_producer, runtime_of
@@ -34,7 +34,7 @@ from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.hooks.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.deployment.code_digests import digest_of
-from streamlog.streams.deployment.manifest import note_eviction, read_evictions
+from streamlog.streams.deployment.manifest import FIRST_PASS, note_eviction, read_evictions, write_recorded
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.records import OutputRecords
@@ -42,8 +42,9 @@ from streamlog.streams.rows.time_analysis import Timing
 from streamlog.streams.rows.topology import EVERY, Subtopology
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
-from streamlog.streams.running.empty_results import explain_empty_results
-from streamlog.streams.running.held_results import check_held_results
+from streamlog.streams.running.deleted_input import DeletedInput
+from streamlog.streams.running.first_pass import first_pass
+from streamlog.streams.running.held_results import check_grace_periods, check_held_results
 from streamlog.streams.running.late_topic import make_late_topic
 from streamlog.streams.running.lookups import assign_lookups, lookup_contexts
 from streamlog.streams.running.metrics import EngineMetrics
@@ -76,7 +77,9 @@ from streamlog.streams.tasks.window_archive import archive_file
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
+    from streamlog.streams.deployment.lifecycle import Deployment
     from streamlog.streams.running.runnable import RunnableProgram
+    from streamlog.streams.running.time_lags import TimeLags
 
 POLL_SECONDS: Final = 0.25
 READ_RECORDS_MIN: Final = 10_000
@@ -119,6 +122,7 @@ class Engine:
         readable: The tasks whose stores other threads read. These outlive a failed batch.
         restoring: The task that was restored last.
         wall_ms: Returns the wall-clock time. Tests replace it.
+        lags: The stream times that a backfill holds back, until it has ended.
         batch_size: Limits the duration of batches, unless it is set to None.
         batches_sent: The number of batches whose commit has begun.
         batches_applied: The number of those that the stores and `faults` reflect, or that have failed.
@@ -163,6 +167,7 @@ class Engine:
         self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
         self._sorted_topics: set[str] = set()
+        self.lags: TimeLags | None = None
         self.evicting: set[str] = set()
         """The stores that have evicted windows during this run."""
         self._held_checked_ms = self.wall_ms()
@@ -189,8 +194,17 @@ class Engine:
         try:
             with self._runner.active():  # loading a global table can call on_error
                 self._open()
+                if self._deployment is not None:
+                    self._start_first_pass(self._deployment)
         except BaseException:
             self._runner.close()
+            raise
+
+    def _start_first_pass(self, deployment: Deployment) -> None:
+        try:
+            self.lags = first_pass(self.program, self.cluster, deployment.parts, self._reader)
+        except BaseException:
+            self._leave()
             raise
 
     def _use(self, plans: list[Subtopology]) -> None:
@@ -199,8 +213,6 @@ class Engine:
         cluster = self.cluster
         self.plans = plans
         self._timing = timing = self._new_timing()
-        for name, topic, message in timing.warnings():
-            pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
         if self._until is None:  # a rebuild runs under another name
             check_tables(program, cluster)
@@ -216,7 +228,14 @@ class Engine:
         links = self.program.hooks.links()
         topology.write_each_change(links.is_looked_up)
         skips_idle = bool(self.program.options.skip_idle_partitions)
-        return Timing(topology.nodes, self.plans, links, self._sorted_topics, skips_idle)
+        widest, existing = max(plan.partitions for plan in self.plans), set(self.cluster.topics)
+        self._output_partitions = {
+            topic: len(self.cluster.topic(topic)) if topic in existing else count or widest
+            for topic, count in self.program.outputs.items()
+        }
+        return Timing(
+            topology.nodes, self.plans, links, self._sorted_topics, skips_idle, self._output_partitions
+        )
 
     def _open(self) -> None:
         program = self.program
@@ -240,6 +259,7 @@ class Engine:
             self._until,
         )
         self._consumer = self._reader.consumer
+        self._deleted_input = DeletedInput(program, cluster, self._reader)
         self._lookups = lookup_contexts(program, cluster, self._timing, self._reader, self._resent)
         if self._timing.needs_polling or any(node.kind == EVERY for node in program.topology.nodes):
             engine_of(self._consumer).traffic.timers_checked_us = -1
@@ -394,7 +414,7 @@ class Engine:
         if not reader.buffers:  # other processes may have all partitions
             membership = engine_of(self._consumer).membership
             return membership is not None and membership.is_stable and not self._consumer.assignment
-        if reader.buffered or reader.unread(ends):
+        if reader.buffered or reader.unread(ends) or (self.lags is not None and self.owns_all_partitions):
             return False
         return not reader.unread(reader.end_offsets(reader.buffers.keys() - ends.keys()))
 
@@ -447,12 +467,24 @@ class Engine:
         with self._runner.active():
             try:
                 count = self._step(timeout)
+                if self.lags is not None and self._recovery is Recovery.NONE and self.owns_readable:
+                    count = max(count, self._move_markers({}))
             except _TopicsChanged:
                 self._recovery = Recovery.REPLAN
                 return 1
         if not count and (traffic := engine_of(self._consumer).traffic).timers_checked_us is not None:
             traffic.timers_checked_us = begun_us
         return count
+
+    def _move_markers(self, polled: Mapping[TopicPartition, int]) -> bool:
+        """Advance the ends of backfills, and return whether any has moved."""
+        assert self.lags is not None
+        has_moved = self.lags.follow(self.plans, self.tasks.values(), self._reader, polled)
+        if not self.lags.markers:
+            self.lags = None
+            if self._until is None:
+                write_recorded(self.cluster, self.program.name, {FIRST_PASS: None})
+        return has_moved
 
     def _step(self, timeout: float) -> int:
         if self._recovery is not Recovery.NONE:
@@ -478,7 +510,10 @@ class Engine:
         if wall_ms - self._held_checked_ms >= HELD_CHECK_MS:
             self._held_checked_ms = wall_ms
             self.check_held_results(max(self._idle.default_ms, HELD_CHECK_MS))
-        if not taken and not self._is_due(wall_ms) and not any(fold.seed for fold in self._folds()):
+        if not (taken or self._is_explained or self._idle.holding_ms):  # a finite run is about to end
+            self._deleted_input.check_again()
+        is_evicting = self._until is None and self._deleted_input.evict(self.tasks.values(), wall_ms)
+        if not (taken or is_evicting or self._is_due(wall_ms) or any(fold.seed for fold in self._folds())):
             has_advanced = self._has_advanced()
             if has_advanced and self._scheduler.is_shared:
                 self.faults.start_batch()
@@ -491,7 +526,8 @@ class Engine:
                 self.commit_positions()
             if not (self._is_explained or has_advanced or self._reader.buffered):
                 self._is_explained = True
-                explain_empty_results(self.program.subject, self.tasks.values(), self._until is not None)
+                if self._until is None:
+                    check_grace_periods(self.program.subject, self.tasks.values())
                 self.check_held_results(self._idle.holding_ms)
             return int(has_advanced)
         self._is_explained = False
@@ -507,7 +543,9 @@ class Engine:
             context.before_batch()
         self.faults.start_batch()
         begun_us = self.clock.monotonic_us()
-        if not self._work(taken, wall_ms):
+        with nullcontext() if self.lags is None else self.lags.holding_joins():
+            is_done = self._work(taken, wall_ms)
+        if not is_done:
             return 1  # the records are read again
         worked_us = self.clock.monotonic_us()
         counts = [0] * len(self.plans)
@@ -527,7 +565,7 @@ class Engine:
         self._recovery = Recovery.NONE
         self._maintain()
         has_advanced = self._has_advanced()
-        return sum(counts) or int(has_advanced)
+        return sum(counts) or int(has_advanced or self._deleted_input.has_evicted)
 
     def _has_advanced(self) -> bool:
         """Return whether a tracked partition's offset or progress has changed since the last call."""
@@ -603,6 +641,8 @@ class Engine:
                 partial(archive_file, self.cluster, self.program.options.state_dir),
             )
             self.restoring = task
+            if self.lags is not None:
+                self.lags.open(task)
             task.time.before_restoring(inputs[key].values())
             task.folds = restore(
                 self.program, self.cluster, task, self._consumer, self._checkpoints, first_offsets
@@ -611,7 +651,7 @@ class Engine:
             for name, fold in task.folds.items():
                 if fold.spec.windows:
                     fold.store.restore_eviction(evictions.get(name), task.partition)
-            for name, time in task.first_halves.items():
+            for name, (_, time) in task.first_halves.items():
                 time.closed_ms = max([time.closed_ms, *evictions.get(name, {}).values()])
             task.stream_ms = task.committed_ms = max(task.stream_ms, *task.time.input_ms.values())
             for timer in task.timers:
@@ -620,6 +660,8 @@ class Engine:
                 timer.resume(kept_ms)
             self.tasks[key] = task
         self.readable = list(self.tasks.values())
+        if self.lags is not None and self.tasks:
+            self._move_markers(first_offsets)
         if disks is not None:
             disks.keep(
                 getattr(store, "disk", None) for task in self.readable for store in task.stores.values()
@@ -699,6 +741,13 @@ class Engine:
             for tp, offset in offsets.items()
         }
 
+    def _placed(self, send: OutputRecords, task: Task) -> OutputRecords:
+        """Give an output without keys the partition of its input, so that no partition mixes two orders."""
+        if not send.keys or send.keys[0] is not None or send.keys.count(None) < len(send.keys):
+            return send
+        fits = 1 < task.plan.partitions <= self._output_partitions.get(send.topic, 0)
+        return send._replace(partition=task.partition) if fits and send.partition is None else send
+
     def _send(self, producer: Any) -> None:
         if new := {send.topic for task in self.tasks.values() for send in task.sends} - self._known_topics:
             if self.faults.late_topic in new:
@@ -707,7 +756,12 @@ class Engine:
             self._known_topics |= new
         timing = self._timing
         tasks = self.tasks.values()
-        sends = [send for task in tasks if task.plan not in timing.rekeying for send in task.sends]
+        sends = [
+            self._placed(send, task)
+            for task in tasks
+            if task.plan not in timing.rekeying
+            for send in task.sends
+        ]
         if timing.rekeying:  # the readers of repartition topics do their own sorting
             sends += merged_by_time(
                 [task.sends for task in tasks if task.plan in timing.rekeying], timing.moves

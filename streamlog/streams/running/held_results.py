@@ -1,11 +1,13 @@
-"""Warn when an idle partition holds back results that the time of other partitions would release."""
+"""Report results that are held back by an idle partition, or by a grace period that is longer than the input."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
+from streamlog.config.durations import format_duration
+from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.tasks.progress import highest_times
@@ -13,9 +15,11 @@ from streamlog.streams.tasks.watermarks import clock_key
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.time_analysis import Timing
+    from streamlog.streams.rows.topology import Node
     from streamlog.streams.running.reader import InputReader
     from streamlog.streams.tasks.task import Task
 
+LONG_GRACE_MS: Final = 3_600_000
 OVERDUE_MS_MIN: Final = 10_000
 OVERDUE_MS_MAX: Final = 600_000
 """Partitions never end at exactly the same time. A result counts once it is a window overdue, within these limits."""
@@ -27,7 +31,7 @@ def check_held_results(
     """Check the tasks that have had no record since a wall-clock time, and have none left to read."""
     highest_ms: dict[int, dict[str, int]] = {}
     for task in tasks:
-        for node, next_result_ms in task.next_results.items():
+        for node, (next_result_ms, _) in task.next_results.items():
             lineage, plan = timing.lineages[node], task.plan
             follows_others = not (lineage.is_retimed or lineage.drivers.isdisjoint(timing.moves))
             if follows_others or lineage.is_foreign or plan.partitions == 1 or task.time.is_due:
@@ -52,7 +56,7 @@ def check_held_results(
             if is_overdue and not reader.unread(reader.end_offsets(own)):
                 message = (
                     f"partition {own[0]} has no new records, so it holds back "
-                    f"{'unmatched records' if node.meets else 'final results'} that were due at "
+                    f"{_held(node, [task])}. The first was due at "
                     f"{format_time(due_ms)}, while other partitions have reached {format_time(now_ms)}"
                 )
                 remedy = task.faults.idle_remedy
@@ -62,4 +66,45 @@ def check_held_results(
                     )
                     remedy = task.faults.future_remedy
                 subject = f"{task.faults.subject}, store {spec.name!r}"
-                pitfalls.warn("idle-partition-holds-results", subject, message, count=0, remedy=remedy)
+                pitfalls.warn("results-held-back", subject, message, count=0, remedy=remedy)
+
+
+def check_grace_periods(subject: str, tasks: Collection[Task]) -> None:
+    """Check the steps that hold results back, once all input has been processed."""
+    waiting: dict[Node, list[Task]] = {}
+    for task in tasks:
+        for node in task.plan.nodes:
+            if node.holds_results and task.first_ms is not None:
+                waiting.setdefault(node, []).append(task)
+    for node, own_tasks in waiting.items():
+        _check_grace(subject, node, own_tasks)
+
+
+def _check_grace(subject: str, node: Node, tasks: list[Task]) -> None:
+    """Warn if a window has ended, and the input so far spans less than the grace period."""
+    grace_ms = node.delay_ms - node.reach_ms
+    size_ms = node.reach_ms
+    if node.kind == "final" and (store := node.parents[0].store) is not None and store.windows is not None:
+        grace_ms = store.windows.grace_ms
+        size_ms = store.windows.size_ms
+    first_ms = min(task.first_ms or 0 for task in tasks)
+    newest_ms = max(task.stream_ms for task in tasks)
+    size_ms = max(1, size_ms)
+    if grace_ms < max(LONG_GRACE_MS, 2 * size_ms) or first_ms < 0:
+        return
+    if first_ms // size_ms < newest_ms // size_ms and newest_ms - first_ms < grace_ms:
+        message = (
+            f"it holds {_held(node, tasks)} back for a grace period of "
+            f"{format_duration(grace_ms // 1000 * 1000)} in event time, and its input so far spans only "
+            f"{format_duration(newest_ms - first_ms)}"
+        )
+        remedy = "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`"
+        pitfalls.warn("results-held-back", f"{subject}, {node!r}", message, count=0, remedy=remedy)
+
+
+def _held(node: Node, tasks: Iterable[Task]) -> str:
+    """Describe what a step holds back."""
+    counts = [task.next_results[node][1]() for task in tasks if node in task.next_results]
+    return (
+        plural(sum(counts), "unmatched record" if node.meets else "open window") if counts else "its results"
+    )

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import compress
 from operator import is_not
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -273,20 +273,7 @@ class InputReader:
 
     def prepared(self, polled: list[Columns]) -> list[Columns]:
         """Return records in a form that the steps can decode without their headers."""
-        parts = [columns for columns in polled if columns]
-        if declared := self._declared:
-            parts = [
-                declared[part.topic].self_contained(part) if part.topic in declared else part
-                for part in parts
-            ]
-        if id_headers := self._program.id_headers:
-            from streamlog.schemas.frames import self_contained
-
-            parts = [
-                self_contained(part, names) if (names := id_headers.get(part.topic)) else part
-                for part in parts
-            ]
-        return parts
+        return prepared(self._program, self._declared, polled)
 
     def _without_revoked(self, polled: Sequence[Columns]) -> list[Columns]:
         """Drop the records of revoked partitions, which may have been fetched before the rebalance."""
@@ -319,7 +306,8 @@ class InputReader:
         self._on_read(columns)
         if len(columns) > 1 and "value" in self._fields:
             self._ahead.measure(columns.values or ())
-        buffer.add(columns, None if rule is None else self._extract(rule, columns, self._wall_ms()))
+        wall_ms = self._wall_ms()
+        buffer.add(columns, None if rule is None else self._extract(rule, columns, wall_ms), wall_ms)
 
     def _reassign(self, polled: Iterable[Columns]) -> None:
         assignment = self.consumer.assignment
@@ -345,8 +333,25 @@ class InputReader:
             self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else PartitionBuffer)(
                 progress[tp]
             )
+            self.buffers[tp].ahead_ms = self._program.ahead_ms
         first_offsets: dict[TopicPartition, int] = {}
         for columns in polled:
             first_offsets.setdefault(TopicPartition(columns.topic, columns.partition), columns.offsets[0])
         self._on_assigned(progress, first_offsets)
         self._is_assigning = False
+
+
+def prepared(program: RunnableProgram, declared: Mapping[str, Any], polled: list[Columns]) -> list[Columns]:
+    """Implement `InputReader.prepared`. `declared` is the result of `declared_inputs`."""
+    parts = [columns for columns in polled if columns]
+    if declared:
+        parts = [
+            declared[part.topic].self_contained(part) if part.topic in declared else part for part in parts
+        ]
+    if id_headers := program.id_headers:
+        from streamlog.schemas.frames import self_contained
+
+        parts = [
+            self_contained(part, names) if (names := id_headers.get(part.topic)) else part for part in parts
+        ]
+    return parts

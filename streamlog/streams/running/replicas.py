@@ -216,6 +216,7 @@ class Replicas:
                     replica.old = old_forms_of(self._program, self._spec.name)
                 if self._spec.windows is not None:
                     replica.store.restore_eviction(evicted(), tp.partition)
+            replica.wall_ms, replica.ahead_ms = now_ms, self._program.ahead_ms
         stable = self._await_markers(consumer, ends, stable)
         if self._spec.keep_ms is not None:
             self._apply_stream_times()

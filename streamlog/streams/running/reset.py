@@ -68,6 +68,7 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.running.added_partitions import keep_state
 from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.first_pass import add_existing
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.replay import (
@@ -75,7 +76,6 @@ from streamlog.streams.running.replay import (
     PartialTopology,
     ReplayEngine,
     end_offsets,
-    lagging_opens,
     time_lags,
 )
 from streamlog.streams.running.run_state import RunState, open_engine
@@ -261,6 +261,8 @@ def rebuild(
     until = {**committed, **ends}
     backfills = Backfills(cluster, program.name, parts, until)
     backfills.follow({name: change for name, change in changes.items() if name in part.stores})
+    kept = manifest.stores.keys() - {name for name, change in changes.items() if not change.is_safe}
+    add_existing(again, cluster, backfills, part.stores.keys() - kept, lambda: None)
     if include_late is not None:
         backfills.choose([name for name, (_, node) in part.stores.items() if node.drops_late], include_late)
     with _opened_by(publication.opens()):
@@ -348,7 +350,7 @@ def _replay(
     opens = {node: _open_nothing for node in again.topology.nodes if node.kind == "peek"}
     lags = time_lags(again, backfills, until)
     with (
-        _opened_by(opens | lagging_opens(lags)),
+        _opened_by(opens),
         _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
     ):
         again.run.engine = engine = ReplayEngine(again, program.cluster, until, copartitioning)

@@ -1,4 +1,4 @@
-"""Hold stream time back during a rebuild, until the records of a backfill have passed. This module does no I/O.
+"""Hold stream time back until the records of a backfill have passed, in a rebuild or at the first start.
 
 A stream time that lags by some duration is equivalent to a grace period that is longer by as much. The end of a
 backfill travels through each task's steps like a marker:
@@ -12,14 +12,18 @@ Records that follow the marker on one input while a step awaits it on another st
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import Node, RepartitionNode, Subtopology
+from streamlog.streams.tasks.join_buffer import JoinBuffer
 
 if TYPE_CHECKING:
+    from streamlog.streams.running.reader import InputReader
     from streamlog.streams.tasks.stream_time import StreamTime
+    from streamlog.streams.tasks.task import Task
 
 TaskStep = tuple[Node, int]
 """A step, and the partition number of its task."""
@@ -68,7 +72,7 @@ class BackfillMarker:
 
 
 class TimeLags:
-    """The lagging stream times of a rebuild.
+    """The lagging stream times of a run.
 
     Attributes:
         times: The stream time of each step that lags at first.
@@ -79,10 +83,58 @@ class TimeLags:
         self.markers = [marker for marker in markers if marker.lags_ms]
         self.times: dict[TaskStep, StreamTime] = {}
 
-    def add(self, step: TaskStep, time: StreamTime) -> None:
-        """Apply the current lag to the stream time of a step that was just opened."""
-        self.times[step] = time
-        time.lag_ms = self._lag_ms(step)
+    def open(self, task: Task) -> None:
+        """Apply the current lags to the steps of a task, before its stores are restored."""
+        for node in {node for marker in self.markers for node in marker.lags_ms}.intersection(
+            task.plan.nodes
+        ):
+            time = next((time for first, time in task.first_halves.values() if first is node), None)
+            if node.store is not None:
+                time = task.store(node.store)
+                task.track_time(node.store.name, time, node)  # so that it catches up without further records
+            if time is not None:
+                self.times[node, task.partition] = time
+                time.lag_ms = self._lag_ms((node, task.partition))
+
+    @contextmanager
+    def holding_joins(self) -> Iterator[None]:
+        """Advance the time of joins only after a batch, because their loops follow the timestamps without a lag."""
+        joins = [time for time in self.times.values() if time.lag_ms and isinstance(time, JoinBuffer)]
+        for time in joins:
+            time.limit_ms = -1
+        yield
+        for time in joins:
+            time.limit_ms = time.end_limit_ms
+
+    def follow(
+        self,
+        plans: Sequence[Subtopology],
+        tasks: Collection[Task],
+        reader: InputReader,
+        polled: Mapping[TopicPartition, int],
+    ) -> bool:
+        """Move the markers as far as all processes have come, and end the next batches there. See `advance`.
+
+        `polled` has the first offsets of records that are not in the buffers yet.
+        """
+        steps = {(node, task.partition) for task in tasks for node in task.plan.nodes}
+        self.times = {step: time for step, time in self.times.items() if step in steps}
+        offsets = {tp: polled.get(tp, reader.offset(tp)) for tp in reader.buffers}
+        moves = {topic for plan in plans for topic in plan.sends.values()}
+        for tp, buffer in reader.buffers.items():
+            if tp.topic not in moves:
+                buffer.stop_offset = self.next_stop(tp, offsets[tp])
+        others = [
+            tp
+            for plan in plans
+            for topic in plan.sources
+            for number in range(plan.partitions)
+            if (tp := TopicPartition(topic, number)) not in offsets
+        ]
+        offsets |= {
+            tp: offset + progress.passed for tp, (offset, progress) in reader.committed(others).items()
+        }
+        return self.advance(plans, offsets, lambda tp: reader.end_offsets([tp])[tp])
 
     def _lag_ms(self, step: TaskStep) -> int:
         awaited = (marker for marker in self.markers if step not in marker.reached)

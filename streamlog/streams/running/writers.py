@@ -68,8 +68,11 @@ class Writers:
                 self._states[writer] = self._states_of(writer, committed)
                 self.committed[writer] = committed
             except AuthorizationError as error:
-                message = f"it cannot wait for query {writer}, whose results may therefore be late: {error}"
-                self._warn("upstream-query-not-visible", writer, message)
+                error.args = (
+                    f"query {self._name} must wait for query {writer}, which writes its input, but may not see its "
+                    f"progress. Allow Describe on that query's group and topics: {error}",
+                )
+                raise
 
     def channels(self, feed: Feed) -> list[WatermarkInput]:
         """Return the inputs of a topic's watermark, one for each task that writes to it."""
@@ -96,7 +99,7 @@ class Writers:
                     f"its lookups wait for query {writer}, which has a backlog and has not advanced for "
                     f"{TABLE_STALL_MS // 1000} s"
                 )
-                self._warn("upstream-query-stalled", writer, message)
+                self._warn(writer, message)
         return lowest_ms
 
     def holding_back(self) -> list[str]:
@@ -131,13 +134,13 @@ class Writers:
                         f"it keeps its windows open for query {writer}, which writes to {topic} and has not "
                         f"advanced for {STALL_MS // 1000} s"
                     )
-                    self._warn("upstream-query-stalled", writer, message)
+                    self._warn(writer, message)
                     stall = limit_ms, UNLIMITED, time_ms
                 stalls[writer] = stall
         self._stalls = stalls
 
-    def _warn(self, name: str, writer: str, message: str) -> None:
-        pitfalls.warn(name, f"query {self._name!r}, writer {writer!r}", message, count=0)
+    def _warn(self, writer: str, message: str) -> None:
+        pitfalls.warn("upstream-query-stalled", f"query {self._name!r}, writer {writer!r}", message, count=0)
 
     def _states_of(self, writer: str, committed: Committed) -> dict[TopicPartition, PartitionState]:
         """Return the state of each partition that a writer reads. Those upstream must have been read before."""

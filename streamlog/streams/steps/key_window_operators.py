@@ -336,6 +336,11 @@ class ClosingByKey:
             heappop(self._closing)
         return self._windows.closes_ms(self._closing[0][0]) if self._closing else None
 
+    def open_count(self) -> int:
+        """Return the number of open windows of all keys."""
+        self._load_restored()
+        return len(self._open)
+
     def _update(self, key: bytes, result: Value) -> None:
         if result is None:  # the session has become part of another, which ends no earlier
             self._open.pop(key, None)

@@ -108,7 +108,7 @@ class LocalAggregate:
         self.time = StreamTime() if store is None else store
         if self._is_remote and node.has_stream_time:
             task.track_time(f"{spec.store.name}:combine", self.time, node)
-            task.first_halves[spec.store.name] = self.time
+            task.first_halves[spec.store.name] = node, self.time
         self._has_input_records = has_input_records(node)
         self._move_topic = next(
             (topic for move, topic in task.plan.sends.items() if node in move.parents), ""
@@ -270,8 +270,10 @@ class LocalAggregate:
         reads: Iterable[Any] = repeat(None)
         if spec.late is not None:
             reads = [read_at(rows, at) for at in range(len(rows))]
-        elif not self._node.has_grace and (
-            not self._has_input_records or (self._is_remote and not isinstance(windows, TimeWindows))
+        elif (
+            windows is not None
+            and not self._node.has_grace
+            and (not self._has_input_records or (self._is_remote and not isinstance(windows, TimeWindows)))
         ):
             reads = self._reads_if_late(rows)
         starts: Iterable[Any] = repeat(NO_WINDOW)

@@ -89,6 +89,7 @@ def sink_node(
         modifies=chosen is not None and chosen.modifies,
         arguments=arguments,
     )
+    node.output = topic if isinstance(topic, str) else None
     return node
 
 

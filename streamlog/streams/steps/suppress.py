@@ -61,7 +61,7 @@ def final(
         if idle_ms is not None:
             time.closers.append(IdleCloseRule(idle_ms, closed.last_close_ms))
         else:
-            task.next_results[node] = closed.next_close_ms
+            task.next_results[node] = closed.next_close_ms, closed.open_count
 
         def operate(rows: RowBatch | None) -> RowBatch | None:
             store.catch_up()
@@ -103,6 +103,11 @@ class ClosingWindows:
         """Return the stream time at which the first open window closes, if there is one."""
         starts = self._store.starts(self._windows.last_closed(self._store.now_ms) + 1, UNLIMITED)
         return self._windows.close_of(starts[0]) if starts else None
+
+    def open_count(self) -> int:
+        """Return the number of open windows of all keys."""
+        first_ms = self._windows.last_closed(self._store.now_ms) + 1
+        return sum(len(entries) for _, entries in self._store.committed_windows(first_ms))
 
     def __call__(self, rows: RowBatch | None) -> Closed:
         store, windows = self._store, self._windows

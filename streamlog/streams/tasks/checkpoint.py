@@ -18,6 +18,7 @@ Invariants:
 from __future__ import annotations
 
 from functools import partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -37,6 +38,7 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks.large_values import LargeValues
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime, trusted_times
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -74,6 +76,8 @@ class CheckpointHeader(msgspec.Struct, frozen=True, array_like=True):
     """The wall-clock time, which is also what the retention of tombstones is measured in."""
     fragments: dict[bytes, list[bytes]] = {}
     """See `LargeValues.live`."""
+    future_ms: int = -1
+    """See `StreamTime.future_ms`."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -85,7 +89,7 @@ class LoggedStore:
     """A task's store and its position in its log, which is a changelog or a table's source topic."""
 
     __slots__ = (
-        *("spec", "store", "place", "large_values", "seed"),
+        *("spec", "store", "place", "large_values", "seed", "wall_ms", "ahead_ms"),
         *("next_offset", "until_offset", "grown", "ages", "time_ms", "made_ms", "_last", "_expired_offset"),
     )
 
@@ -94,6 +98,8 @@ class LoggedStore:
         self.large_values = LargeValues()
         self.seed: list[ChangelogRecords] = []
         """The rows of a table that were loaded from its topic, and that its new changelog lacks."""
+        self.wall_ms, self.ahead_ms = UNLIMITED, 0
+        """The limits for the timestamps that advance stream time while the store is restored."""
         self.next_offset = 0
         self.until_offset = 0
         """The end of the log when the store was last restored."""
@@ -131,7 +137,14 @@ class LoggedStore:
 
     def apply(self, keys: Bytes, values: Bytes, timestamps: list[int]) -> None:
         """Apply one or more entries whose fragments have been joined."""
-        self.store.restore(keys, values, timestamps)
+        store = self.store
+        if max(timestamps) - self.ahead_ms <= self.wall_ms or not isinstance(store, StreamTime):
+            self.store.restore(keys, values, timestamps)
+            return
+        with store.capped(
+            max(trusted_times(timestamps, repeat(self.wall_ms), store.newest_ms, self.ahead_ms))
+        ):
+            self.store.restore(keys, values, timestamps)
 
     def is_at_end(self, offset: int, end_offset: int, exactly_once: bool) -> bool:
         """Return whether the log has no committed record from `offset`, a value of `next_offset`, to its end.
@@ -145,7 +158,8 @@ class LoggedStore:
     def resume(self, head: CheckpointHeader) -> None:
         """Continue from a checkpoint whose entries the store has."""
         self.store.pass_time(head.now_ms)
-        self.ages, self.time_ms, self.made_ms = head.ages, head.now_ms, head.made_ms
+        self.store.future_ms = head.future_ms
+        self.ages, self.time_ms, self.made_ms = head.ages, max(head.now_ms, head.future_ms), head.made_ms
         self.large_values.live = head.fragments
 
     def wrote(self, futures: Any) -> None:
@@ -171,7 +185,9 @@ class LoggedStore:
     def commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Advance after a transaction that has committed these input offsets."""
         if self._last is not None:
-            self.note_age(self.next_offset, max(self.store.newest_ms, self.store.now_ms))
+            self.note_age(
+                self.next_offset, max(self.store.newest_ms, self.store.now_ms, self.store.future_ms)
+            )
             self.next_offset, self._last = self._last.result().offset + 1, None
         elif self.place in offsets:
             self.grown += offsets[self.place] - self.next_offset
@@ -219,7 +235,7 @@ class Checkpoints:
                 return first_offset  # it was made before a join needed the time of each row
             else:
                 times = [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps
-                fold.store.restore(keys, values, times)
+                fold.apply(keys, values, times)
         fold.resume(head)
         return max(first_offset, head.next_offset)
 
@@ -288,6 +304,7 @@ class Checkpoints:
             blocks,
             self._clock.wall_ms(),
             fold.large_values.live,
+            fold.store.future_ms,
         )
 
     def _is_old(self, fold: LoggedStore) -> bool:

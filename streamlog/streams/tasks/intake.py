@@ -12,14 +12,16 @@ Invariant: the order does not depend on how many records are read or taken at a 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate, cycle, pairwise
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, cycle, pairwise, repeat
+from operator import sub
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.tasks.progress import TimeProgress
+from streamlog.streams.tasks.stream_time import UNLIMITED, trusted_times
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.event_time import EventTimes
@@ -36,12 +38,14 @@ class TakenRecords(NamedTuple):
         order: Each record's position among all records of its task's batch.
         newest_ms: The highest event time.
         event_times: The extracted event times, if the topic has a rule for them.
+        trusted_ms: The highest event time that may advance stream time, if some come from a wrong clock.
     """
 
     columns: Columns
     order: Sequence[int]
     newest_ms: int
     event_times: EventTimes | None = None
+    trusted_ms: int | None = None
 
 
 class BatchOrigin:
@@ -134,7 +138,8 @@ class PartitionBuffer:
         active_ms: The wall-clock time at which records were last taken.
         watermark_ms: For a repartition topic, the watermark after the records that have been taken.
         has_records: Whether any record has been read since the partition was assigned.
-        stop_offset: An offset from which no record may be taken yet. Only a rebuild sets one.
+        stop_offset: An offset from which no record may be taken yet. Only a backfill sets one.
+        ahead_ms: How far an event time may be ahead of both the wall clock and the partition's time, and advance it.
     """
 
     def __init__(self, progress: TimeProgress) -> None:
@@ -144,7 +149,12 @@ class PartitionBuffer:
         self.watermark_ms = progress.watermark_ms
         self.has_records = False
         self.stop_offset: int | None = None
+        self.ahead_ms = UNLIMITED
         self._event_times: EventTimes | None = None
+        self._read_ms = self.time_ms
+        """The partition's time after the last record that has been read."""
+        self._trusted: list[int] | None = None
+        """The event times, with -1 for those from a wrong clock, while there are any."""
 
     def __len__(self) -> int:
         return 0 if self.columns is None else len(self.columns)
@@ -173,19 +183,46 @@ class PartitionBuffer:
 
     @property
     def timestamps(self) -> list[int]:
+        if self._trusted is not None:
+            return self._trusted
         if self._event_times is not None:
             return self._event_times.times
         return [] if self.columns is None else self.columns.timestamps or []
 
-    def add(self, columns: Columns, event_times: EventTimes | None = None) -> None:
+    def add(self, columns: Columns, event_times: EventTimes | None = None, wall_ms: int = UNLIMITED) -> None:
         """Append records that have been read, with their event times if those are not their timestamps."""
         self.has_records = True
+        own = columns.timestamps or []
+        times = own if event_times is None else event_times.times
+        trusted = self._without_future(times, own, wall_ms)
+        if trusted is not times or self._trusted is not None:
+            self._trusted = self.timestamps + trusted
         self.columns = columns if self.columns is None else joined([self.columns, columns])
         if self._event_times is None:
             self._event_times = event_times
         elif event_times is not None:
             self._event_times.times.extend(event_times.times)
             self._event_times.errors.update(event_times.errors)
+
+    def _without_future(self, times: list[int], timestamps: list[int], wall_ms: int) -> list[int]:
+        """Return the event times of new records, or a copy with -1 for those that come from a wrong clock.
+
+        A record is judged by the time at which it was written, if that is earlier, so that a rebuild decides alike.
+        That does not apply to a partition whose event times are ahead of its timestamps anyway.
+        """
+        newest_ms, ahead_ms = max(times, default=-1), self.ahead_ms
+        if newest_ms - ahead_ms > self._read_ms and (
+            newest_ms - ahead_ms > wall_ms
+            or (times is not timestamps and max(map(sub, times, timestamps)) > ahead_ms)
+        ):
+            walls_ms: Iterable[int] = repeat(wall_ms)
+            first_ms = times[0] if self._read_ms < 0 else self._read_ms
+            if first_ms - ahead_ms <= timestamps[0] or first_ms - ahead_ms > wall_ms:
+                walls_ms = map(min, timestamps, walls_ms)
+            if (trusted := trusted_times(times, walls_ms, self._read_ms, ahead_ms)) != times:
+                times, newest_ms = trusted, max(trusted)
+        self._read_ms = max(self._read_ms, newest_ms)
+        return times
 
     def times(self, count: int) -> list[int]:
         """Return the partition's time at each of the next `count` records."""
@@ -203,8 +240,14 @@ class PartitionBuffer:
             if event_times is not None:
                 event_times, self._event_times = event_times.split(count, columns.offsets[-1])
         newest_ms = max((columns.timestamps or (-1,)) if event_times is None else event_times.times)
-        self.time_ms = max(self.time_ms, newest_ms)
-        return TakenRecords(columns, order, newest_ms, event_times)
+        trusted_ms = newest_ms
+        if self._trusted is not None:
+            trusted_ms, rest = max(self._trusted[:count]), self._trusted[count:]
+            self._trusted = rest if -1 in rest else None
+        self.time_ms = max(self.time_ms, trusted_ms)
+        return TakenRecords(
+            columns, order, newest_ms, event_times, self.time_ms if newest_ms > self.time_ms else None
+        )
 
 
 def take_all(

@@ -232,6 +232,9 @@ class JoinBuffer(StreamTime):
             heappop(self._deadlines)
         return self._deadlines[0][0] + 1 if self._deadlines else None
 
+    def unmatched_count(self) -> int:
+        return len(self._unmatched)
+
     def overdue(self) -> Iterator[tuple[BufferedRecord, UnmatchedRecord]]:
         """Settle and yield the unmatched records that can no longer find a match."""
         while self._deadlines and self._deadlines[0][0] < self.next_now_ms:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -23,7 +24,7 @@ from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import EventTimes
 from streamlog.streams.tasks.intake import PartitionBuffer, TakenRecords
 from streamlog.streams.tasks.progress import TimeProgress
-from streamlog.streams.tasks.stream_time import UNLIMITED
+from streamlog.streams.tasks.stream_time import UNLIMITED, trusted_times
 
 SORT_TIME: Final = "__streams.order"
 
@@ -62,6 +63,7 @@ class ReorderBuffer(PartitionBuffer):
         self._end = 0
         """The offset after the last record that was admitted."""
         self._writers_ms = -1
+        self._wall_ms = UNLIMITED
 
     def __len__(self) -> int:
         return len(self._times) + (0 if self._incoming is None else len(self._incoming))
@@ -81,8 +83,8 @@ class ReorderBuffer(PartitionBuffer):
     def done(self) -> tuple[tuple[int, int, int], ...]:
         return tuple(self._done)
 
-    def add(self, columns: Columns, event_times: EventTimes | None = None) -> None:
-        self.has_records = True
+    def add(self, columns: Columns, event_times: EventTimes | None = None, wall_ms: int = UNLIMITED) -> None:
+        self.has_records, self._wall_ms = True, wall_ms
         self._incoming = columns if self._incoming is None else joined([self._incoming, columns])
 
     def admit(self, end_offset: int, writers_ms: int) -> None:
@@ -126,7 +128,11 @@ class ReorderBuffer(PartitionBuffer):
         low = self._end if self.columns is None else min(self.columns.offsets)
         self._done = [entry for entry in self._done if entry[0] > self._end or entry[1:] > key]
         self._done = [entry for entry in (*self._done, (self._end, *key)) if entry[0] > low]
-        return TakenRecords(columns, order, max(columns.timestamps or (-1,)))
+        times = columns.timestamps or [-1]
+        newest_ms, trusted_ms = max(times), None
+        if newest_ms - self.ahead_ms > max(self._wall_ms, self.time_ms):
+            trusted_ms = max(trusted_times(times, repeat(self._wall_ms), self.time_ms, self.ahead_ms))
+        return TakenRecords(columns, order, newest_ms, None, trusted_ms)
 
     def _is_done(self, time_ms: int, offset: int) -> bool:
         return any(offset < entry[0] and (time_ms, offset) <= entry[1:] for entry in self._done)

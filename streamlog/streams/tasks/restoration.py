@@ -88,6 +88,7 @@ def _read_log(
 ) -> None:
     """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
     place = fold.place
+    fold.wall_ms, fold.ahead_ms = runtime_of(cluster).clock.wall_ms(), program.ahead_ms
     undecodable = list[Exception]()
     with keep_resent_copies(cluster.consumer(stop_at_end=True)) as reader:
         first = reader.beginning_offsets([place])[place]

@@ -306,6 +306,12 @@ class Store(StreamTime):
         entries.newest_ms = window.newest_ms
         return entries
 
+    def find(self, start_ms: int) -> Entries | None:
+        """Return the entries of a window for reading what is committed. One that does not exist may give None."""
+        return (
+            self._archived_entries(start_ms) if start_ms <= self._archived_ms else self.windows.get(start_ms)
+        )
+
     def committed_windows(
         self, first_ms: int = 0, last_ms: int = UNLIMITED
     ) -> Iterator[tuple[int, Mapping[bytes, Value]]]:

@@ -4,12 +4,16 @@ A step that reads a single input partition uses the highest timestamp that it ha
 comes from several partitions must not run ahead of the slowest one, so the engine limits its stream time to
 a watermark (see `watermarks.py`).
 
+A record whose time is far ahead of both the wall clock and stream time comes from a wrong clock. It is processed, but
+does not advance stream time.
+
 Invariant: stream time never decreases.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from streamlog.streams.rows.batch import running_max
@@ -17,6 +21,17 @@ from streamlog.streams.rows.batch import running_max
 UNLIMITED: Final = 2**63 - 1
 WITHOUT_INPUT: Final = -1
 """In place of a partition, the key of the last window start that was evicted because its input was deleted."""
+
+
+def trusted_times(times: Iterable[int], walls_ms: Iterable[int], stream_ms: int, ahead_ms: int) -> list[int]:
+    """Replace by -1 each time that is more than `ahead_ms` after both its wall-clock time and stream time."""
+    trusted = []
+    for time, wall_ms in zip(times, walls_ms, strict=False):
+        if time > stream_ms:
+            is_trusted = time - ahead_ms <= max(stream_ms, wall_ms)
+            stream_ms, time = (time, time) if is_trusted else (stream_ms, -1)
+        trusted.append(time)
+    return trusted
 
 
 class StreamTime:
@@ -29,7 +44,8 @@ class StreamTime:
         limit_ms: The watermark that applies while the batch's records are processed.
         end_limit_ms: The watermark that applies after the batch's last record.
         reached_ms: A time that the input is known to have reached, even if no record with it arrives here.
-        lag_ms: How far a rebuild keeps stream time behind all of these; see `running/time_lags.py`.
+        future_ms: The highest timestamp that was not allowed to advance it.
+        lag_ms: How far a backfill keeps stream time behind all of these; see `running/time_lags.py`.
         has_evicted: For a windowed store, whether it has removed a window.
         evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1.
         closed_ms: A window start up to which no window accepts records, because some have been evicted, or -1.
@@ -37,7 +53,8 @@ class StreamTime:
 
     def __init__(self) -> None:
         self.now_ms = self.next_now_ms = self.newest_ms = self.reached_ms = -1
-        self.limit_ms = self.end_limit_ms = UNLIMITED
+        self.limit_ms = self.end_limit_ms = self._ceiling_ms = UNLIMITED
+        self.future_ms = -1
         self.lag_ms = 0
         self.has_evicted = False
         self.evicted_ms = self.closed_ms = -1
@@ -49,10 +66,22 @@ class StreamTime:
             self.evicted_ms = starts.get(partition, -1)
             self.closed_ms = max(self.evicted_ms, starts.get(WITHOUT_INPUT, -1))
 
+    @contextmanager
+    def capped(self, ceiling_ms: int) -> Iterator[None]:
+        """Treat later timestamps as this one. `limit_ms` is restored afterwards."""
+        limit_ms = self.limit_ms
+        self.limit_ms, self._ceiling_ms = min(limit_ms, ceiling_ms), ceiling_ms
+        try:
+            yield
+        finally:
+            self.limit_ms, self._ceiling_ms = limit_ms, UNLIMITED
+
     def observe(self, timestamp: int) -> int:
         """Account for a record's timestamp, and return the stream time at which the record is processed."""
         if timestamp > self.newest_ms:
-            self.newest_ms = timestamp
+            if timestamp > self._ceiling_ms:
+                self.future_ms = max(self.future_ms, timestamp)
+            self.newest_ms = max(self.newest_ms, min(timestamp, self._ceiling_ms))
         if timestamp > self.next_now_ms:
             self.next_now_ms = max(self.next_now_ms, min(timestamp, self.limit_ms) - self.lag_ms)
         return self.next_now_ms
@@ -74,7 +103,7 @@ class StreamTime:
         seen_ms = max(self.newest_ms, self.next_now_ms)
         if self.limit_ms == UNLIMITED:
             return running_max(timestamps, seen_ms)
-        return [max(seen_ms, self.reached_ms, max(timestamps))] * len(timestamps)
+        return [max(seen_ms, self.reached_ms, min(max(timestamps), self._ceiling_ms))] * len(timestamps)
 
     def catch_up(self) -> int:
         """Advance to the watermark that follows the batch's last record, and return the stream time."""

@@ -8,7 +8,8 @@ discarded.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import groupby
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -20,6 +21,7 @@ from streamlog.streams.rows.copies import copied_rows
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.records import ChangelogRecords, OutputRecords
 from streamlog.streams.rows.topology import (
+    CLOCK,
     Node,
     Operate,
     RepartitionNode,
@@ -35,7 +37,7 @@ from streamlog.streams.tasks.ownership import Ownership
 from streamlog.streams.tasks.reorder_buffer import with_sort_times
 from streamlog.streams.tasks.resent_records import Bypasses, ResentRecords
 from streamlog.streams.tasks.store import Store, joined_changes
-from streamlog.streams.tasks.stream_time import StreamTime
+from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
 from streamlog.streams.tasks.typedefs import AnyStore
 
@@ -103,16 +105,18 @@ class Task:
     Attributes:
         globals: The stores of the global tables, by topic.
         stores: The task's stores by name. Each has at least `changes`, `commit` and `restore`.
-        first_halves: The stream time of each aggregation whose store is in other tasks, by the name of that store.
+        first_halves: The step and stream time of each aggregation whose store is in other tasks, by the store's name.
         folds: How far each store has followed its changelog.
         sends: The output of the current batch.
         time: The stream times that have watermarks, or that are committed with the offsets.
         wall_ms: The wall-clock time of the current batch.
         stream_ms: The highest event time that has been read.
         committed_ms: The same before the current batch.
+        ceiling_ms: The highest timestamp of the current batch that may advance stream time.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
         contexts: The state that a step shares with the other tasks of the process. The step chooses its type.
-        next_results: For each step that holds results back, a function that returns when the next one is due.
+        next_results: For each step that holds results back, functions that return when the next one is due, and
+            how many there are.
         last_order: The position of the current batch's last record.
     """
 
@@ -140,18 +144,20 @@ class Task:
         self._resent = resent
         self._bypasses: Bypasses = {}
         self.stores: dict[str, AnyStore] = {}
-        self.first_halves: dict[str, StreamTime] = {}
+        self.first_halves: dict[str, tuple[Node, StreamTime]] = {}
         self.folds: dict[str, LoggedStore] = {}
         self.sends: list[OutputRecords] = []
         self.origin = BatchOrigin(())
         self.time = TaskTime(timing, plan)
         self.wall_ms = 0
         self.stream_ms = self.committed_ms = -1
+        self.ceiling_ms = UNLIMITED
         self.first_ms: int | None = None
         self.last_order = 0
-        self.next_results: dict[Node, Callable[[], int | None]] = {}
+        self.next_results: dict[Node, tuple[Callable[[], int | None], Callable[[], int]]] = {}
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
+        self._uses_clock = any(node.kind == CLOCK for node in plan.nodes)
         self._at = 0
         self.timers: list[Schedule] = []
         self._steps: list[tuple[Operate, list[int], bool]] = []
@@ -286,7 +292,7 @@ class Task:
         """Return the rows of each source, after applying the error policy to records that cannot be used."""
         given: dict[Node, RowBatch] = {}
         self._bypasses = self._resent.bypasses(self.plan, parts) if self._resent.failures else {}
-        for columns, order, newest_ms, event_times in parts:
+        for columns, order, newest_ms, event_times, _ in parts:
             tp = TopicPartition(columns.topic, columns.partition)
             headers = columns.headers if columns.headers is not None and any(columns.headers) else None
             rows = RowBatch(
@@ -343,8 +349,30 @@ class Task:
         if self.first_ms is None and given:
             has_run = any(getattr(store, "now_ms", -1) >= 0 for store in self.stores.values())
             self.first_ms = -1 if has_run else min(min(rows.timestamps) for rows in given.values())
+        self.ceiling_ms = UNLIMITED
+        if any(part.trusted_ms is not None for part in parts) and not self._uses_clock:
+            times = [part.newest_ms if part.trusted_ms is None else part.trusted_ms for part in parts]
+            self.ceiling_ms = max(self.stream_ms, *times)
+            with self._capped():
+                self._run_batch(given)
+        else:
+            self._run_batch(given)
+
+    @contextmanager
+    def _capped(self) -> Iterator[None]:
+        """Advance the stream times only after a batch that has records from a wrong clock, and not as far as those."""
+        times = {time for time in (*self.stores.values(), *self.time.times) if isinstance(time, StreamTime)}
+        with ExitStack() as stack:
+            for time in times:
+                stack.enter_context(time.capped(self.ceiling_ms))
+                time.limit_ms = -1
+            yield
+        for time in times:
+            time.catch_up()
+
+    def _run_batch(self, given: dict[Node, RowBatch]) -> None:
         for rows in given.values():
-            self.stream_ms = max(self.stream_ms, rows.newest_ms)
+            self.stream_ms = max(self.stream_ms, min(rows.newest_ms, self.ceiling_ms))
             self.last_order = max(self.last_order, rows.order[-1])
         results: list[Any] = [None] * len(self._steps)
         for node, rows in given.items():
@@ -358,7 +386,7 @@ class Task:
         for move, (number, send) in zip(self.plan.sends, self._moves, strict=True):
             if moved := self._passed_on(results, number, move):
                 send(moved)
-        self.time.catch_up(self.sends, wall_ms)
+        self.time.catch_up(self.sends, self.wall_ms)
 
     def _run(self, numbers: Iterable[int], results: list[Any]) -> None:
         """Run some steps, and put their output into `results`."""

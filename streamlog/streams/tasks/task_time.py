@@ -91,6 +91,10 @@ class TaskTime:
         """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
         return self._tracked.setdefault(clock_key(name), TrackedTime(time, lineage, is_holding))
 
+    @property
+    def times(self) -> list[StreamTime]:
+        return [tracked.time for tracked in self._tracked.values()]
+
     def reader_time_ms(self, topic: str, store: str, lag_ms: int) -> int:
         """Return the stream time that a store can have when it gets the next records of a repartition topic."""
         return max(self.watermarks.get(topic, -1) - lag_ms, self.highest_ms.get(clock_key(store), -1))

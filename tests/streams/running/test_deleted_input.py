@@ -3,9 +3,11 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import streamlog
-from streamlog import ConfigError, Streams, col, collect, count_distinct, tumbling
+from streamlog import Streams, col, collect, count_distinct, tumbling
+from streamlog.errors import ConfigError
 from streamlog.streams.running import deleted_input
 from tests.streams.scenes import DAY, HOUR, KEYS, START, expire, latest, send, warned, written
 
@@ -42,7 +44,10 @@ def test_window_is_evicted_with_the_last_of_its_input(cluster, options, monkeypa
         store.windows("a", since=START + 2 * DAY)
     assert len(store.windows("a", since=store.kept_since_ms)) == 2
     before = latest(cluster, "out")
-    assert kept(run(cluster, 2, 4, **options)) == [1, 3, 4, 9] and before.items() <= latest(cluster, "out").items()
+    assert (
+        kept(run(cluster, 2, 4, **options)) == [1, 3, 4, 9]
+        and before.items() <= latest(cluster, "out").items()
+    )
     assert written(cluster, "parcels-late") and list(warned()) == ["late-records"]
 
 
@@ -59,7 +64,7 @@ def test_explicit_retention_is_obeyed(cluster):
 
 def test_windows_of_other_times_stay_while_any_input_remains(cluster):
     def earlier(stream):
-        return stream.process(lambda record: [record._replace(timestamp=record.timestamp - 20 * DAY)])
+        return stream.process(lambda record: [replace(record, timestamp=record.timestamp - 20 * DAY)])
 
     run(cluster, 20, 21, 29, step=earlier), delete_first(cluster, 1)
     assert kept(run(cluster, step=earlier)) == [0, 1, 9]

@@ -2,17 +2,46 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.streams.for_sql.aggregates import session
-from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, Windows
+from streamlog.streams.for_sql.rows import LAST_MS, CalendarWindows, TimeWindows, Windows
 from streamlog.values.calendars import DAY_MS, UNITS
 
+if TYPE_CHECKING:
+    from streamlog.sql.persistent.common.inputs import QuerySource
+    from streamlog.streams.for_sql.programs import Streams
+
 RETENTION_MS: Final = 86_400_000
-"""The default retention. As in ksqlDB, it counts from the start of a window. Older windows are read from the topic."""
+"""ksqlDB's default retention, which counts from the start of a window. Older windows are read from the topic."""
+
+
+def choose_limits(
+    app: Streams, query: syntax.Query, sides: Iterable[QuerySource], is_ksqldb: bool, is_read: bool
+) -> None:
+    """Give a query's steps the limits of a program without `grace=` or `keep=`, where it sets none itself.
+
+    `is_read` tells whether pull queries read the windows from the store.
+    """
+    program = app.program
+    if is_ksqldb:
+        program.options = replace(program.options, max_ahead_ms=LAST_MS)
+        return
+    parts = list(parts_of(query))
+    has_grace = any(getattr(part, "grace_ms", None) is not None for part in (*parts, *sides))
+    has_retention = any(isinstance(part, syntax.Window) and part.retention_ms is not None for part in parts)
+    for node in program.topology.nodes:
+        node.has_grace = has_grace
+        if node.kind == "aggregate" and node.store and node.store.windows and (is_read or not has_grace):
+            # The windows of a table only expire its groups.
+            node.store.windows.has_keep = has_retention or program.aggregates[node.store.name].is_table
 
 
 def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Windows:

@@ -24,6 +24,7 @@ from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
 from streamlog.sql.persistent.common.row_expressions import StreamExpression
+from streamlog.sql.persistent.common.windows import choose_limits
 from streamlog.sql.persistent.nested.builder import FlowBuilder
 from streamlog.sql.persistent.nested.pushdown import Pushdown
 from streamlog.sql.persistent.nested.relations import (
@@ -104,7 +105,8 @@ class NestedQuery:
         self.columns: dict[str, SqlType] = {name: top.columns[rows.names[name]] for name in self.names}
         self._values = {name: top.values[rows.names[name]] for name in self.names}
         self._used = names_in(*self._values.values(), *self._partition_by)
-        sources = [relation.side.source for relation in relations_in(top) if isinstance(relation, Scan)]
+        self._sides = [relation.side for relation in relations_in(top) if isinstance(relation, Scan)]
+        sources = [side.source for side in self._sides]
         self.topics = list(dict.fromkeys(source.name for source in sources))
         self.partitions = max(source.partitions for source in sources)
         self.found: dict[str, str | dict[str, str]] = {}
@@ -204,4 +206,5 @@ class NestedQuery:
         selected = [for_type(values[column], target.types[column]) for column in target.value_names]
         results = stream.map(serialized(rows, selected, target, parameters), value="bytes")
         write_results(results, target, encodes_keys, sets_time=not inserts)
+        choose_limits(app, self.query, self._sides, self.is_ksqldb, is_read=False)
         return app

@@ -10,6 +10,8 @@ from decimal import Decimal
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Plan
 from streamlog.sql.lexer import error_at
@@ -47,6 +49,7 @@ class GroupBy:
         store: str,
         is_by_key: bool,
         is_standard: bool,
+        is_ksqldb: bool,
     ) -> None:
         """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
         self._plan = plan
@@ -54,6 +57,9 @@ class GroupBy:
         self._store = store
         self._is_by_key = is_by_key
         self._is_standard = is_standard
+        self._window = window = plan.query.window
+        if window is not None and window.grace_ms is None and is_ksqldb and plan.query.emit == "FINAL":
+            self._window = replace(window, grace_ms=0)
         self._encode = target.encoder(keeps_zones=True)
         by_name = dict(zip(target.order, plan.selected, strict=True))
         self._values = [
@@ -103,7 +109,7 @@ class GroupBy:
             self._states.aggregates,
             key,
             of.key_format if key is None else of.program.key_format(None),
-            None if query.window is None else windows_of(plan.text, query.window, is_read=not is_final),
+            None if self._window is None else windows_of(plan.text, self._window, is_read=not is_final),
             counter=self._states.counter if is_standard and not has_one_group else None,
             is_net=is_standard,
         )

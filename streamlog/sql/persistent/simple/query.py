@@ -41,6 +41,7 @@ from streamlog.sql.persistent.common.outputs import (
 )
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
+from streamlog.sql.persistent.common.windows import choose_limits
 from streamlog.sql.persistent.simple.group_by import (
     NULL_STORE,
     STORE,
@@ -341,6 +342,7 @@ class SimpleQuery:
         app = HookedStreams(cluster, name, hooks, exactly_once)
         if plan.is_grouped:
             self._add_groups(app, target)
+            choose_limits(app, self.query, self._source.sides, self.is_ksqldb, is_read=True)
             return app
         columns = dict(zip(target.order, plan.selected, strict=True))
         keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
@@ -376,6 +378,7 @@ class SimpleQuery:
             stream = stream.repartition(1 if side.respells_keys else None, "rows")
         # The retention of an existing target would count from an old event time.
         write_results(stream, target, encodes_keys, sets_time=not inserts)
+        choose_limits(app, self.query, self._source.sides, self.is_ksqldb, is_read=True)
         return app
 
     def _filtered(self, flow: RowFlow) -> tuple[RowExpressions, StreamOrTable]:
@@ -401,7 +404,7 @@ class SimpleQuery:
 
         def add(flow: RowFlow, store: str, is_by_key: bool) -> GroupBy:
             rows, of = self._filtered(flow)
-            groups = GroupBy(plan, rows, target, store, is_by_key, is_standard)
+            groups = GroupBy(plan, rows, target, store, is_by_key, is_standard, self.is_ksqldb)
             results = groups.changes(of)
             if not source.is_table and limits_count(self.query.having):
                 results.node.asks |= {EACH}

@@ -94,7 +94,7 @@ class AsOf:
         if not mark or not start.isdigit():
             return None, -1
         if not isinstance(self._windows, KeyWindows):
-            entries = None if end else self.store.windows.get(int(start))
+            entries = None if end else self.store.find(int(start))
             return (None, -1) if entries is None else (entries.committed.get(key), entries.newest_ms)
         if not end.isdigit():
             return None, -1

@@ -126,7 +126,7 @@ class StreamJoin:
         self._new_search, self._store_name, self._restored_offset = new_search, node.store.name, -1
         self._searched: SearchedKeys | None = None
         if node.holds_results:
-            task.next_results[node] = self._buffer.next_overdue_ms
+            task.next_results[node] = self._buffer.next_overdue_ms, self._buffer.unmatched_count
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
         buffer = self._buffer
