@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from decimal import Decimal
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from warnings import warn
 
@@ -30,8 +32,14 @@ class Bound:
     """The implementation of `serde.BoundSerde`. Any thread may use it."""
 
     def __init__(
-        self, serde: SchemaSerde[Any], cluster: Cluster | AsyncCluster, topic: str, is_key: bool
+        self,
+        serde: SchemaSerde[Any],
+        cluster: Cluster | AsyncCluster,
+        topic: str,
+        is_key: bool,
+        reads_decimals: bool = False,
     ) -> None:
+        """With `reads_decimals`, the strings that a JSON Schema marks as decimals are decoded to `Decimal`."""
         cluster = blocking_of(cluster)
         self._serde, self._registry = serde, registry_of(cluster).for_subject(serde.subject)
         self._cluster, self._topic, self._is_key = cluster, topic, is_key
@@ -42,7 +50,7 @@ class Bound:
         self._writing: tuple[bytes, Callable[[Any], bytes]] | None = None
         self._reading: dict[bytes, tuple[Decode, int, RegisteredSchema]] = {}
         """For each frame including its message indexes: the decoder, the frame's size and the schema."""
-        self.has_text_decimals = False
+        self._reads_decimals = reads_decimals
         self.shape: TypeShape = ANY
         """The type that it writes, once it is prepared."""
 
@@ -147,11 +155,30 @@ class Bound:
                         f'its schema, with the id {schema.id}, is of type {schema.type}; "schema" reads all types'
                     )
                 decode = writer.codec.decode if model is None else model.decoder(self._registry, writer)
+                if self._reads_decimals and schema.type == "JSON" and writer.codec.shape.contains("decimal"):
+                    decode = partial(_decode_with_decimals, decode, writer.codec.shape)
                 self._reading[data[:start]] = decode, start, schema
-                if schema.type == "JSON" and writer.codec.shape.contains("decimal"):
-                    self.has_text_decimals |= writer.codec.has_text_decimals
         except (SchemaRegistryError, DeserializationError):
             raise
         except ValueError as error:
             raise DeserializationError(str(error)) from None
         return self._reading[data[:start]]
+
+
+def _decode_with_decimals(decode: Decode, shape: TypeShape, data: bytes, start: int) -> Any:
+    return _with_decimals(decode(data, start), shape)
+
+
+def _with_decimals(value: Any, shape: TypeShape) -> Any:
+    """Convert the strings that a shape has as decimals. Numbers are left alone, so that they are written as numbers."""
+    if isinstance(value, str) and shape.kind == "decimal":
+        with suppress(ArithmeticError):
+            return Decimal(value)
+    if isinstance(value, list) and shape.element:
+        return [_with_decimals(item, shape.element) for item in value]
+    if isinstance(value, dict):
+        shapes = {field.name: field.shape for field in shape.fields}
+        return {
+            name: _with_decimals(item, shapes.get(name, shape.element or ANY)) for name, item in value.items()
+        }
+    return value

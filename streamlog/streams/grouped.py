@@ -137,6 +137,10 @@ class Grouped(SuggestsNames, Generic[K, V]):
             allows_members=not isinstance(windows, KeyWindows),
             has_overlaps=isinstance(windows, TimeWindows) and windows.advance_ms < windows.size_ms,
         )
+        options = self._of.program.options
+        for sample in (getattr(part, "sample", None) for part in aggregates.parts):
+            if sample is not None:
+                sample.may_discard = options.on_error != "raise" or options.dead_letters is not None
         name = store or self._default_name(aggregates)
         return add_aggregation(
             self._of, name, aggregates, self._key, self._key_format, windows, late=self._late

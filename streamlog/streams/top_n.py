@@ -11,10 +11,10 @@ from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.copies import read_only
+from streamlog.streams.rows.csv_cells import with_text_types
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
-from streamlog.streams.rows.text_order import check_text_order
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
 from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.rows.windows import TimeWindows
@@ -52,13 +52,7 @@ class TopArguments:
 
     def ranking(self, compute: ComputeColumn) -> Ranking:
         """Return the ranking of rows, given the function that computes what they are compared by."""
-
-        def checked(rows: list[Any]) -> list[Any]:
-            compared = compute(rows)
-            check_text_order(self, compared)
-            return compared
-
-        return Ranking(SortOrder(SortColumn(checked, is_descending=not self.smallest)), self.n)
+        return Ranking(SortOrder(SortColumn(compute, is_descending=not self.smallest)), self.n)
 
 
 class WindowTop(Aggregate):
@@ -70,7 +64,7 @@ class WindowTop(Aggregate):
     def __init__(self, arguments: TopArguments) -> None:
         @read_only
         def with_compared(value: Any) -> list[Any] | None:
-            (compared,) = arguments.by.of([value])
+            (compared,) = arguments.by.of(with_text_types(arguments.by, [value]))
             return None if compared is None else [compared, value]
 
         super().__init__(with_compared)
@@ -197,7 +191,10 @@ def _top(
     is_moved: bool,
     is_named: bool,
 ) -> AnyTable:
-    program, ranking = of.program, arguments.ranking(compute)
+    program, ranking = (
+        of.program,
+        arguments.ranking(lambda rows: compute(with_text_types(arguments.by, rows))),
+    )
     rows = regrouped(of, grouping, _stored_format(of), name if is_moved else None)
     if not rows.is_table:
         results = program.results[name] = partial(results_of, rows.format)

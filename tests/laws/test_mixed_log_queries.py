@@ -194,10 +194,8 @@ def json_at(time):
         "SELECT ARG_MAX(key, {0}), MAX({0}) FROM mixed",
     ],
 )
-def test_advice_for_json_times_with_an_offset(cluster, query):
+def test_cast_orders_json_times_with_an_offset(cluster, query):
     write_after(cluster, json_at("2026-01-05T11:00:00+01:00"), ACCESS_AT_10_30)
-    _, [warning] = result(cluster, query.format("time"))
-    assert "CAST(time AS TIMESTAMP)" in warning and "dates-compared-as-text" in warning
     [row], warnings = result(cluster, query.format("CAST(time AS TIMESTAMP)"))
     assert (row[0], warnings) == ("b-0", [])
 

@@ -215,7 +215,7 @@ def test_value_without_fields_is_ordered(scene, route, field, is_persistent):
     write_output(scene, field, route)
     _, middle, high = map(in_sql, field.values)
     assert scene.sql("SELECT key FROM results ORDER BY value DESC") == [("r",), ("q",), ("p",)]
-    assert answer(scene, "SELECT MAX(value) FROM results", False) in ([high], [text(high)])
+    assert answer(scene, "SELECT MAX(value) FROM results", False) in ([high], [text(high)], field.values[2:])
     query = "SELECT UCASE(key) AS a FROM results WHERE value >= ?"
     assert answer(scene, query, is_persistent, middle) == ["Q", "R"]
 
@@ -227,9 +227,10 @@ def test_decimal_without_fields_is_a_decimal(scene, route):
 
 
 @cells(field=ORDERED | only(FIELDS, "duration", "plain_enum", "path"))
-def test_value_of_unknown_type_is_its_text(scene, field):
+def test_value_of_unknown_type_is_its_text_unless_that_has_another_order(scene, field):
     write_output(scene, field, lambda items, _: items.map(lambda item: item.detail))
     expected = sorted(str(msgspec.to_builtins(value, enc_hook=str)) for value in field.values)
+    expected = field.values if field in (FIELDS["decimal"], FIELDS["duration"]) else expected
     assert answer(scene, "SELECT value FROM results", False) == expected
 
 
@@ -241,7 +242,7 @@ def test_fields_of_an_annotated_result_are_compared_by_value(scene, field, is_pe
         scene, field, lambda items, _: items.map(returning(bill, lambda item: bill(item.detail, middle)))
     )
     query = "SELECT paid AS a FROM results WHERE paid < due"
-    assert answer(scene, query, is_persistent) == [msgspec.to_builtins(low)]
+    assert answer(scene, query, is_persistent) in ([low], [msgspec.to_builtins(low)])
 
 
 def bills(items, _):
@@ -259,16 +260,17 @@ AS_TEXT = {
 
 
 @cells(case=AS_TEXT, is_persistent=MODES)
-def test_comparison_of_numbers_as_text_warns(scene, warned, case, is_persistent):
+def test_numbers_are_compared_by_value(scene, case, is_persistent):
     route, condition = case
     write_output(scene, FIELDS["decimal"], route)
     query = f"SELECT 1 AS a FROM results WHERE {condition}"
     names = ("paid", "due", "nothing", "value", "key")
     casts = {name: f"CAST({name} AS DECIMAL(18, 2))" for name in names}
     assert answer(scene, query.format(**casts, limit="50.00"), is_persistent, name="converted") == [1, 1]
-    assert not warned.take()
-    answer(scene, query.format(**{name: name for name in names}, limit="'50.00'"), is_persistent)
-    assert "[numbers-ordered-as-text]" in "".join(warned.take())
+    assert answer(scene, query.format(**{name: name for name in names}, limit="'50.00'"), is_persistent) == [
+        1,
+        1,
+    ]
 
 
 @pytest.mark.parametrize(

@@ -420,7 +420,7 @@ def test_topic_that_a_stream_creates_keeps_the_types(scene, field):
     scene.fill(dataclass(field.type), field.values)
     scene.run_app(lambda app: app.stream(scene.source).filter(col.n >= 0).to("created"))
     [extremes] = scene.sql("SELECT MIN(detail), MAX(detail) FROM created")
-    assert typed(extremes) == typed(map(in_sql, field.values[::2]))
+    assert typed(extremes) == typed(map(selected, field.values[::2]))
 
 
 @cells(form=FORMS, field=FRAGILE)

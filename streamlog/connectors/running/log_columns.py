@@ -119,7 +119,6 @@ class _TopicRows:
         self._is_json_log = 2 * len(objects) >= len(values) and any(map(header_of, lines))
         self._layouts = TopicLayouts(self._read, self._format)
         self._sampled_kinds = {name: KINDS[name] for name in self._names} or _kinds_in(objects)
-        self._unsortable_time = _unsortable_time(objects[:1] + objects[-1:])
         self._target: Mapping[str, str] = {}
         self._kinds = self._sampled_kinds if is_typed else {}
         """The kinds to which the values of log columns are converted."""
@@ -200,8 +199,6 @@ class _TopicRows:
         other_types, headers = self._conversion(tuple(row))
         for name in other_types:
             row[name] = self._converted(name, row[name], record)
-        if "time" in other_types and row["time"] is not None:
-            self._check_time_order()
         if path:
             row["file"] = path.decode("utf-8", "backslashreplace")
         row["value"] = run.lines.lines[index]
@@ -251,20 +248,6 @@ class _TopicRows:
                     row[name] = self._converted(name, found[1], record)
         return row
 
-    def _check_time_order(self) -> None:
-        """Warn if the time of a text line, in UTC, goes into a column that has JSON times in another form."""
-        if self._unsortable_time is not None:
-            message = (
-                f"it is text, because the first records are JSON, so {self._unsortable_time!r} is not ordered by "
-                "time among the UTC times of other logs"
-            )
-            remedy = (
-                "Convert it to a timestamp in the queries that order it, as with datetime(time) in SQLite"
-            )
-            pitfalls.warn(
-                "dates-compared-as-text", f"column 'time' of {self._subject}", message, remedy=remedy
-            )
-
     def _converted(self, name: str, value: Any, record: Record) -> Any:
         kind = self._kinds.get(name, KINDS[name])
         result = None if value is None else converted(value, kind, record.timestamp)
@@ -313,17 +296,6 @@ def _other_names(value: bytes) -> dict[str, str]:
     fields = {field.lower(): _decoded(raw) for field, raw in _fields_of(value).items()}
     found = {name: log_field(fields, name, day_of(0)) for name in _USUAL_COLUMNS if name not in fields}
     return {name: field[0] for name, field in found.items() if field is not None}
-
-
-def _unsortable_time(objects: list[bytes]) -> str | None:
-    """Return a `time` of these JSON lines that is not written in UTC and in the ISO 8601 form of text lines."""
-    for value in objects:
-        raw = _fields_of(value).get("time")
-        text = None if raw is None else _decoded(raw)
-        time = converted(text, "timestamp", 0) if isinstance(text, str) else None
-        if time is not None and not str(text).startswith(time.isoformat(timespec="minutes")):
-            return str(text)
-    return None
 
 
 def _with_file(record: Record) -> Record:

@@ -233,7 +233,6 @@ class JsonSchema(Parsed, Codec):
     def _shape_of_type(self, node: dict[str, Any], nested: Nested) -> TypeShape:
         name = node.get("type") or ("object" if "properties" in node else None)
         if name not in ("object", "array"):
-            self.has_text_decimals |= name == "string" and node.get("format") == "decimal"
             return _scalar(node, name)
         properties = node.get("properties") if name == "object" else None
         child = properties or node.get("additionalProperties" if name == "object" else "items")

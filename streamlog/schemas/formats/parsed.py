@@ -27,9 +27,6 @@ class Codec:
     has_read_raw_values = False
     """Whether a time that Python cannot represent has been decoded, as its stored integer or fields."""
 
-    has_text_decimals = False
-    """Whether `decode` returns some decimals as strings. This is known once `shape` has been read."""
-
     @property
     def shape(self) -> TypeShape:
         """The type of the values."""

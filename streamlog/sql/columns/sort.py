@@ -14,7 +14,6 @@ from streamlog.sql.columns.vectors import is_known_uniform
 from streamlog.sql.functions.identity import are_several, kinds_of, with_one_nan, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.for_sql.rows import check_text_order
 
 _SHORT_STRING: Final = 100
 
@@ -43,8 +42,6 @@ def ordered(columns: Sequence[Column], how: Sequence[syntax.Order]) -> list[int]
     rows = list(range(len(columns[0])))
     for column, order in reversed(list(zip(columns, how, strict=True))):
         kinds = set(map(type, representatives(column)))
-        if str in kinds:
-            check_string_order(column, order)
         nulls, nans = [], []
         if NoneType in kinds:
             nulls = [row for row in rows if column[row] is None]
@@ -59,13 +56,6 @@ def ordered(columns: Sequence[Column], how: Sequence[syntax.Order]) -> list[int]
         rows = nans + rows if order.is_descending else rows + nans
         rows = nulls + rows if order.nulls_first else rows + nulls
     return rows
-
-
-def check_string_order(column: Column, order: syntax.Order) -> None:
-    """Warn if a sort key has numbers or dates that are stored as strings, unless it is a cast to STRING."""
-    key = order.expression
-    if not isinstance(key, syntax.Cast):
-        check_text_order(f"ORDER BY {key.name}" if isinstance(key, syntax.Name) else "ORDER BY", column)
 
 
 def _rank(value: SqlValue) -> tuple[str, Any]:

@@ -80,9 +80,11 @@ def traits_of_shape(shape: TypeShape, is_untyped: bool = False) -> Traits:
 
 def described_traits(source: TopicSource, description: Description) -> Traits:
     """Return the traits of the rows of a described topic."""
-    if not description.is_declared:
-        return PLAIN
-    key = PLAIN if description.key is None else traits_of_shape(description.key.shape)
+    key = (
+        PLAIN
+        if description.key is None or not description.is_declared
+        else traits_of_shape(description.key.shape)
+    )
     value = PLAIN if description.value is None else traits_of_shape(description.value.shape)
     return _row_traits(source, key, value)
 

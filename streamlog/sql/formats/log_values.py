@@ -183,11 +183,6 @@ class JsonLogValues(JsonValues):
         rows: Sequence[int] = range(len(part))
         if lines:
             rows = sorted(set(rows).difference(lines))
-        if self.checks.orders_time and "time" in block and self.columns["time"] == STRING:
-            times = block["time"]
-            # A log is roughly in order, so the ends of a batch of only JSON show its range.
-            examined = rows if lines else [*rows[:1], *rows[-1:]]
-            self.checks.check_time_order([times[row] for row in examined], [times[row] for row in lines])
         if "level" in self.columns and not self.checks.has_star:
             if lines:
                 part = selected(part, rows)

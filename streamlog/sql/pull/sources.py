@@ -35,7 +35,6 @@ from streamlog.sql.columns.rare_fields import (
 )
 from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.columns.untyped_fields import orders_column
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.declared.results import with_declared_types
 from streamlog.sql.declared.traits import PLAIN, Traits
@@ -207,7 +206,7 @@ class Statement:
     def _log_checks(self, topic: str) -> LogChecks:
         parts = list(parts_of(self._query))
         named = {part.name.lower() for part in parts if isinstance(part, syntax.Name)}
-        return LogChecks(topic, named, has_star(self._query), orders_column(self._query, "time"))
+        return LogChecks(topic, named, has_star(self._query))
 
     # -- sampled columns -------------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from itertools import compress
 from typing import Any
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.sort import check_string_order, ordered, representatives
+from streamlog.sql.columns.sort import ordered, representatives
 from streamlog.sql.typedefs import Column, SqlValue
 
 
@@ -27,7 +27,6 @@ class TopRows:
 
     def candidates(self, keys: Column) -> list[int]:
         """Return the indexes of the rows that can enter the result, given their first sort key."""
-        check_string_order(keys, self._order[0])
         rows = list(compress(range(len(keys)), self._within(keys, self._cutoff)))
         if len(rows) > 2 * self._limit:  # For example, the newest rows of input that is in time order.
             keys = keys if len(rows) == len(keys) else list(map(keys.__getitem__, rows))

@@ -16,12 +16,7 @@ from streamlog.streams.rows.expressions import ColumnFunction, Expression, Selec
 from streamlog.streams.rows.formats import Bytes, Format, PlainRow, format_of, json_column, written_keys
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
-from streamlog.streams.rows.text_order import (
-    check_text_order,
-    is_duration_text,
-    is_non_iso_date,
-    is_number_text,
-)
+from streamlog.streams.rows.text_order import is_non_iso_date
 from streamlog.streams.rows.typedefs import Key
 from streamlog.streams.rows.windows import CalendarWindows, TimeWindows, Windows, hopping, share_out, tumbling
 from streamlog.streams.tasks.store import WINDOW_MARK

@@ -1,9 +1,10 @@
-"""Give expressions the values of CSV cells, which records hold as text; see `streamlog.files.column_types`."""
+"""Give expressions the values of the CSV cells, decimals and durations that records hold as text."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -40,13 +41,34 @@ def inputs_of(column: ColumnFunction, values: list[Value], headers: Sequence[Hea
     return typed
 
 
+def with_text_types(column: ColumnFunction, values: list[Value]) -> list[Value]:
+    """Return the values to apply a column to, with its `text_types` in place of their strings."""
+    if not column.text_types or not column.is_pure:
+        return values
+    converters = {name: partial(_parsed, type) for name, type in column.text_types.items()}
+    return [_converted(value, converters, column.fields) for value in values]
+
+
+def _parsed(type: type, text: str) -> Value:
+    try:
+        return msgspec.convert(text, type)
+    except msgspec.ValidationError:
+        return text
+
+
 def _typed(value: Value, types: ColumnTypes | None, fields: frozenset[str] | None) -> Value:
+    return value if types is None or types.is_native else _converted(value, types.converters, fields)
+
+
+def _converted(
+    value: Value, converters: Mapping[str, Callable[[str], Value]], fields: frozenset[str] | None
+) -> Value:
     is_dict = isinstance(value, dict)
-    if types is None or types.is_native or not (is_dict or isinstance(value, msgspec.Struct)):
+    if not (is_dict or isinstance(value, msgspec.Struct)):
         return value
     cells = {
         name: convert(cell)
-        for name, convert in types.converters.items()
+        for name, convert in converters.items()
         if (fields is None or name in fields)
         and type(cell := value.get(name) if is_dict else getattr(value, name, None)) is str
         and not _SORTABLE.fullmatch(cell)

@@ -44,12 +44,12 @@ def _argument(codec: serde.Serde[Any]) -> object:
 
 
 def declared_inputs(nodes: list[Node]) -> dict[str, Format]:
-    """Return the format of each input that is decoded, and only as its declared class. Imported rows are converted."""
+    """Return the format of each input that is decoded, and only as one class. Imported rows are converted."""
     sources = [(node.topic, node.format, node) for node in nodes if node.topic and node.format]
     return {
         topic: format
         for topic, format, node in sources
-        if isinstance(format.codec, serde.DeclaredSerde)
+        if format.imported is not None
         and (node.wanted or node.takes_values or node.store)
         and all(other.name == format.name for name, other, _ in sources if name == topic)
     }

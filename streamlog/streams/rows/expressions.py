@@ -253,6 +253,7 @@ class ColumnFunction:
         "may_defer",
         "modifies",
         "sorted_by",
+        "text_types",
         "_copies",
         "_is_condition",
         "_function",
@@ -285,6 +286,8 @@ class ColumnFunction:
         """Whether it may change the values that it is applied to."""
         self.sorted_by: ColumnFunction | None = None
         """For a top-N, what the values are sorted by later, when their headers are gone."""
+        self.text_types: dict[str, type] = {}
+        """The fields that the input's description has as decimals or durations, which its JSON has as strings."""
         self._copies = False
         self._is_condition = what in ("filter", "split")
         self.may_defer = False

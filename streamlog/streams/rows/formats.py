@@ -38,7 +38,7 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.client import serde
-from streamlog.client.declared_formats import declared_serde
+from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
@@ -146,13 +146,30 @@ class Format:
         """
         return self
 
+    @property
+    def of_type(self) -> Any:
+        """The class or other type that values are decoded to, if any."""
+        return getattr(self.codec, "of_type", None)
+
+    @cached_property
+    def imported(self) -> Any:
+        """The `ImportedRows` that converts the cells of imported rows to the types of its class, if it has one."""
+        codec = self.codec
+        if isinstance(codec, serde.DeclaredSerde):
+            return codec.imported
+        if not (isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type)):
+            return None
+        from streamlog.files.imported_rows import ImportedRows
+
+        return ImportedRows(self.name, encoding_of(codec), codec.deserialize, lambda: False)
+
     def self_contained(self, columns: Columns) -> Columns:
         """Return records whose values can be decoded without their headers."""
         values = columns.values
         headers = columns.headers
-        if not (isinstance(self.codec, serde.DeclaredSerde) and values and headers and any(headers)):
+        if not (values and headers and any(headers) and self.imported):
             return columns
-        values, headers = map(list, zip(*map(self.codec.imported.converted, values, headers), strict=True))
+        values, headers = map(list, zip(*map(self.imported.converted, values, headers), strict=True))
         return msgspec.structs.replace(columns, values=values, headers=headers)
 
     def decodable(self, rows: RowBatch) -> Bytes:
@@ -404,11 +421,7 @@ class _Exact(Format):
         self._tagger = Tagger(declared)
 
     def self_contained(self, columns: Columns) -> Columns:
-        return (
-            self._base.self_contained(columns)
-            if isinstance(self._base.codec, serde.DeclaredSerde)
-            else columns
-        )
+        return self._base.self_contained(columns) if self._base.imported else columns
 
     def _lossless(self, column: list[Value]) -> Bytes | None:
         """Return a column in the base format. Return None, or raise, if that would alter any value."""

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from copy import deepcopy
 from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -68,8 +68,11 @@ class SchemaFormat(Format):
         self.id_headers = () if is_key else (frames.VALUE_HEADER,)
         self._own_topic = f"{application}-{getattr(codec.model, 'label', 'state')}"
         self._subject = f"application {application!r}" + ("" if topic is None else f", topic {topic!r}")
-        self._checks_decimals = not (self.is_typed or is_key)
         self.reset()
+
+    @property
+    def of_type(self) -> Any:
+        return getattr(self.serde.model, "cls", None)
 
     def reset(self) -> None:
         """Discard everything that is valid only for one cluster, such as schema ids."""
@@ -107,7 +110,13 @@ class SchemaFormat(Format):
         if self.has_input_subject and codec.auto_register and not self._is_key:
             context, subject = context_of(codec.subject, ""), self._subject_of(self._own_topic)
             codec = replace(codec, subject=f":{context}:{subject}" if context else subject)
-        return Bound(codec, self._cluster(), self._own_topic, self._is_key)
+        return Bound(
+            codec,
+            self._cluster(),
+            self._own_topic,
+            self._is_key,
+            reads_decimals=not (self.is_typed or self._is_key),
+        )
 
     @cached_property
     def _own_writer(self) -> Bound:
@@ -139,17 +148,8 @@ class SchemaFormat(Format):
         return self._own_writer.serialize(value)
 
     def decode(self, column: Bytes) -> list[Value]:
-        bound = self._own
-        decode = self._decode_one if self._is_key else bound.deserialize
-        values = [None if data is None else decode(data) for data in column]
-        if bound.has_text_decimals and self._checks_decimals:
-            self._checks_decimals = False  # stores decode single values, so a repeated warning would be slow
-            message = (
-                f"value={self.name} reads a JSON Schema whose decimals are strings, so they are compared and "
-                "computed with as text"
-            )
-            pitfalls.warn("decimals-read-as-text", self._subject, message, count=0)
-        return values
+        decode = self._decode_one if self._is_key else self._own.deserialize
+        return [None if data is None else decode(data) for data in column]
 
     # -- keys --------------------------------------------------------------------------------------------
 

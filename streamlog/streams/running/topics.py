@@ -28,6 +28,7 @@ from streamlog.streams.rows.topology import (
     repartition_topic,
     stores_topic,
 )
+from streamlog.streams.steps.output_fields import read_described_fields
 from streamlog.values.descriptions import Description
 from streamlog.values.output_types import common_types
 
@@ -137,6 +138,7 @@ def make_topics(program: RunnableProgram, cluster: Cluster, plans: list[Subtopol
         topics.check(topic, config)
     for topic in outputs.keys() & existing:
         accept_event_times(cluster, topic)
+    read_described_fields(cluster, program.topology.nodes)
     for topic in outputs if program.hooks.kind == "application" else ():  # SQL describes its own
         sinks = program.output_descriptions.get(topic, [])  # the keys of two sinks may collide
         description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.streams.rows.async_calls import needs_await, resolved
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.copies import copied
-from streamlog.streams.rows.csv_cells import inputs_of
+from streamlog.streams.rows.csv_cells import inputs_of, with_text_types
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import Value
 
@@ -39,6 +39,8 @@ def all_computed(
     results = []
     for column in columns:
         values = rows.shown if rows.headers is None else inputs_of(column, rows.shown, rows.headers)
+        if column.text_types and column.needs_cell_types:
+            values = with_text_types(column, values)
         if column.is_pure:
             try:
                 results.append(column.of(values))

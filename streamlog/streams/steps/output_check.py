@@ -12,6 +12,7 @@ from streamlog.errors import InvalidTimestampError, SerializationError
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import VALUES, upstream_of
 from streamlog.streams.steps.evaluation import filled, kept
+from streamlog.streams.steps.output_fields import OutputFields
 
 if TYPE_CHECKING:
     from streamlog.record import Headers
@@ -37,7 +38,10 @@ class OutputCheck:
         self._values: WriteCheck | None = None
         self._registered: Any = None
         """The format of the values, if they have a registered schema."""
+        self._fields: OutputFields | None = None
         if formats is None:
+            if self._needs_keys:  # SQL describes its own results.
+                self._fields = OutputFields(lambda: program.cluster, self.topic)
             return
         if checks_keys and formats.key is not serde.BYTES and not isinstance(formats.key, serde.SchemaSerde):
             self._keys = WriteCheck(formats.key, self.topic, "key", is_stream=True)
@@ -64,6 +68,13 @@ class OutputCheck:
 
     def send(self, task: Task, step: Node, rows: RowBatch, records: OutputRecords) -> None:
         """Add the records that pass to the task's output. There is one for each row."""
+        if self._fields is not None and (step.format is None or step.format.name == "json"):
+            # An aggregate passes on the JSON of its state, in which a decimal has become a string.
+            is_computed = records.values is not rows.encoded or any(
+                data and data[:1] == b'"' for data in records.values[:1]
+            )
+            if is_computed and rows.values:
+                self._fields.note(rows.values)
         values = None if self._values is None or records.values is rows.encoded else rows.values
         if self.accepts(task, records, values):
             task.sends.append(records)

@@ -83,8 +83,6 @@ def test_having_a_count_of_one_writes_the_first_of_all_duplicates(cluster):
             "CREATE STREAM rows_ (at BIGINT) WITH (timestamp='at'); SELECT rowtime FROM rows_",
             "event-time-in-seconds",
         ),
-        ("SELECT MAX(price) FROM rows_", "numbers-ordered-as-text"),
-        ("SELECT price FROM rows_ ORDER BY price DESC LIMIT 1", "numbers-ordered-as-text"),
         (
             "CREATE STREAM rows_ (id INT, ms BIGINT) WITH (timestamp='ms'); CREATE TABLE counts AS SELECT id, "
             "COUNT(*) AS n FROM rows_ WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY id EMIT FINAL; SELECT * FROM counts",

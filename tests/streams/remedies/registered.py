@@ -52,17 +52,6 @@ def ids_in_headers_and_prefixes(shop):
     assert start_over(shop, count_keys(formats[0], True)) == {"7": 2}
 
 
-@follows("[decimals-read-as-text]")
-def decimals(shop):
-    def build(format, double=col.price * 2):
-        return lambda app, _: app.stream("t", value=format).map(double).to("out", value="json")
-
-    write(shop, Sale(Decimal("1.5")), values=serde.json_schema(Sale))
-    shop.run(build("schema"))
-    assert start_over(shop, build(serde.json_schema(Sale))) == {"a": "3.0"}
-    assert start_over(shop, build("schema", lambda sale: Decimal(sale["price"]) * 2)) == {"a": "3.0"}
-
-
 @follows("when the query was created, and cannot hold")
 def column_widened(shop):
     create = "CREATE STREAM copy WITH (on_error='raise') AS SELECT n FROM t"

@@ -10,7 +10,7 @@ from decimal import Decimal
 
 from streamlog import col, max_
 from tests.streams.remedies.applications import rebuild, start_over
-from tests.streams.remedies.shop import follows, quoted
+from tests.streams.remedies.shop import follows
 from tests.streams.scenes import KEYS, latest, send, warned
 
 
@@ -45,17 +45,6 @@ def remember(record, state):
     return record.value["id"], state[record.value["id"]]
 
 
-corrects("incomparable-value", [("a", "1_0"), ("a", 3)], highest(col), highest(float), {"a": ["10.0"]})
-corrects(
-    "numbers-ordered-as-text", [("a", "9.5"), ("a", "10")], highest(col), highest(Decimal), {"a": ["10"]}
-)
-corrects(
-    "dates-compared-as-text",
-    [("a", "12/01/2025"), ("a", "01/25/2026")],
-    highest(col),
-    highest(lambda day: datetime.strptime(day, "%m/%d/%Y").date()),
-    {"a": ["2026-01-25"]},
-)
 corrects(
     "computed-key-as-text",
     [("a", 7)],
@@ -129,22 +118,6 @@ def key_class_changed(shop, way):
     rebuild(shop, app, shop.warning("key-field-added"))
     counts = {json.loads(key)["n"]: count for key, count in latest(shop.cluster, "out").items()}
     assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
-
-
-@follows("[numbers-ordered-as-text]", "[dates-compared-as-text]")
-def text_ordered_in_sql(shop):
-    rows = [{"price": "9.50", "day": "12/01/2025"}, {"price": "100.00", "day": "01/25/2026"}]
-    send(shop.cluster, "rows", [("a", row) for row in rows])
-    for field, name, expected in (
-        ("price", "numbers-ordered-as-text", "100.00"),
-        ("day", "dates-compared-as-text", "2026-01-25"),
-    ):
-        shop.run(
-            lambda app, _, field=field: highest(col[field])(app, app.stream("rows", value="json")), name=field
-        )
-        call = quoted(shop.warning(name), "in SQL.*`(.+)`")
-        shop.sql(f"CREATE TABLE max_{field} AS SELECT key AS id, MAX({call}) AS n FROM `rows` GROUP BY key")
-        assert [str(row.n) for row in shop.sql(f"SELECT n FROM max_{field}")] == [expected]
 
 
 @follows("[table-records-without-keys]")

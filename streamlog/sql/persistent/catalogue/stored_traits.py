@@ -70,10 +70,13 @@ class StatementTraits:
             return described_traits(topic, topic.reading.description)
         if topic.output_shape is not None:
             return output_traits(topic, topic.output_shape)
-        if not topic.is_declared:
-            return PLAIN
         key = name.upper() + _TRAITS
-        traits = self._of_result(name, topic) if self._stored is None else _load(self._stored.found, key)
+        if self._stored is not None:
+            traits = _load(self._stored.found, key)
+        elif topic.reading is not None:
+            traits = described_traits(topic, topic.reading.description)
+        else:
+            traits = self._of_result(name, topic) if topic.is_declared else PLAIN
         self._store(key, traits)
         return traits
 
@@ -84,7 +87,11 @@ class StatementTraits:
             return PLAIN
         if entry.target_class is not None and topic.cluster is not None:
             description = description_of(topic.cluster, topic.name)
-            if description is not None and (traits := described_traits(topic, description)):
+            if (
+                description is not None
+                and description.is_declared
+                and (traits := described_traits(topic, description))
+            ):
                 return traits
         return result_traits(entry.found)
 

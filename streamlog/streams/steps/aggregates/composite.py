@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.client import serde
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, ExactNumbers, Format, json_column
@@ -88,8 +89,8 @@ class Aggregates:
         values are the states themselves, from which the caller computes `result_columns`. `has_overlaps`
         tells whether a row can be added to several windows.
 
-        Whole values of a declared type keep that type, except in `collect` and in a named `first` or `last`,
-        whose results hold dicts.
+        Whole values of a declared type keep that type. `collect` and a named `first` or `last` store them as dicts,
+        which `results` converts back.
         """
         _check_aggregates(single, named)
         if allows_members:
@@ -114,8 +115,6 @@ class Aggregates:
             column.modifies for column in self.columns
         )
         """Whether the values of the rows may be changed."""
-        self.is_plain: Final = single is not None and type(single).result is Aggregate.result
-        """Whether the state is also the result."""
         self.is_ordered: Final = any(part.holds and not isinstance(part, Min) for part in self.parts)
         """Whether repartitioning has to keep the records in order."""
         self.commutes: Final = all(part.commutes for part in self.parts)
@@ -144,6 +143,13 @@ class Aggregates:
         self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}
         """The aggregates whose values are repartitioned in the input's format."""
         self._as_dicts = {part for part in typed if part not in self.sent_typed and not isinstance(part, Min)}
+        of_type = None if format is None else format.of_type
+        self._restored = {part for part in self._as_dicts if of_type and type(part) is not _AggregateWith}
+        self._restore = serde.json(of_type).deserialize if self._restored else None
+        self.is_plain: Final = (
+            single is not None and type(single).result is Aggregate.result and not self._restored
+        )
+        """Whether the state is also the result."""
         self._is_numeric = all(type(part) in (Count, Sum, Average) for part in self.parts)
         self._row: Any = tuple if self._is_numeric else list
         """The type of rows. Tuples are cheaper, but only the format for numbers stores them as plain JSON."""
@@ -287,9 +293,9 @@ class Aggregates:
         if self._emits_states:
             return states
         if self._one is not None:
-            return self._one.results(states)
+            return self._with_class(self._one, self._one.results(states))
         rows: list[Any] = states
-        if any(
+        if self._restored or any(
             type(part).result is not Aggregate.result or part.of_nothing is not None for part in self.parts
         ):
             rows = list(zip(*self.result_columns(states), strict=True))
@@ -300,10 +306,21 @@ class Aggregates:
             ]
         return self._to_dicts(rows)
 
+    def _with_class(self, part: Aggregate, results: list[Value]) -> list[Value]:
+        """Convert the dicts in the results of one aggregate to the input's class."""
+        if (restore := self._restore) is None or part not in self._restored:
+            return results
+
+        def restored(values: list[Value]) -> list[Value]:
+            return [None if data in (None, b"null") else restore(data) for data in json_column(values)]
+
+        return [some and restored(some) for some in results] if part.holds == 2 else restored(results)
+
     def result_columns(self, states: list[AggregateState]) -> Columns:
         """Return the results of each aggregate. A state of None is treated like one without values."""
         columns = [
-            part.results(column) for part, column in zip(self.parts, self.as_columns(states), strict=True)
+            self._with_class(part, part.results(column))
+            for part, column in zip(self.parts, self.as_columns(states), strict=True)
         ]
         return [
             column

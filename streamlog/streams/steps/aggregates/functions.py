@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
-from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -22,10 +21,9 @@ from streamlog.streams.rows.expressions import Selector, col, paired
 from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, reduce_groups
 from streamlog.streams.rows.number_column import ComparedColumn, NumberColumn
 from streamlog.streams.rows.signatures import check_signature
-from streamlog.streams.rows.text_order import SAMPLE_VALUES, check_text_order
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
-from streamlog.streams.steps.aggregates.incomparable import ValueSample
+from streamlog.streams.steps.aggregates.incomparable import SAMPLE_VALUES, ValueSample
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 from streamlog.values.identity import identity
@@ -114,7 +112,7 @@ class Sum(Count):
 class _Extreme(Aggregate):
     def __init__(self, argument: Selector | None = None) -> None:
         super().__init__(argument)
-        self._sample = ValueSample()
+        self.sample = ValueSample()
 
 
 class Min(_Extreme):
@@ -127,18 +125,11 @@ class Min(_Extreme):
     """The function that selects the value to keep."""
 
     def gather(self, values: list[Value]) -> Partial:
-        if type(values[0]) is str and len(values) > 1:
-            check_text_order(self, values)
         return self.choose(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        check_text_order(self, column)
-        self._sample.add(column)
+        self.sample.add(column)
         return reduce_groups(self.operation, groups, count, column)
-
-    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
-        check_text_order(self, partials, states)
-        return super().join_all(states, partials)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
@@ -152,10 +143,7 @@ class Min(_Extreme):
         return OfSorted(self, self._extreme_of)
 
     def _extreme_of(self, values: SortedValues) -> Value:
-        extreme = next(iter(values) if self.operation == MIN else reversed(values))
-        if type(extreme) is str:
-            check_text_order(self, list(islice(values, SAMPLE_VALUES)), [next(reversed(values))])
-        return extreme
+        return next(iter(values) if self.operation == MIN else reversed(values))
 
     def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         try:
@@ -165,9 +153,8 @@ class Min(_Extreme):
                 if type(state) is str and type(partial) in (int, float):  # it was a CSV cell
                     state = msgspec.convert(state, float, strict=False)
                 return self.choose(*_same_types(state, partial))
-            if self._sample.gives_way(self, state, partial):
-                return partial
-            raise
+            self.sample.discard(self, state, partial)
+            return partial
 
 
 class Max(Min):
@@ -186,8 +173,7 @@ class _MinBy(_Extreme):
     """Whether a later record replaces an earlier one."""
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        check_text_order(self, compared := [pair[1] for pair in column[:SAMPLE_VALUES]])
-        self._sample.add(compared)
+        self.sample.add([pair[1] for pair in column[:SAMPLE_VALUES]])
         return super().gather_all(groups, count, column)
 
     def gather(self, values: list[Value]) -> Partial:
@@ -199,9 +185,8 @@ class _MinBy(_Extreme):
         try:
             return partial if state is None or self.replaces(partial[1], state[1]) else state
         except TypeError:
-            if self._sample.gives_way(self, state[1], partial[1]):
-                return partial
-            raise
+            self.sample.discard(self, state[1], partial[1])
+            return partial
 
     def result(self, state: list[Value]) -> Value:
         return state[0]

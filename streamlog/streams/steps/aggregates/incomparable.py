@@ -1,6 +1,7 @@
 """Decide which of two values that cannot be compared is the bad one, for `min_`, `max_`, `min_by` and `max_by`.
 
-A key's first value is stored without a comparison. If it is bad, such as "n/a" among numbers, it must give way.
+A key's first value is stored without a comparison. If it is bad, such as "n/a" among numbers, it gives way
+under an error policy that skips records, which would otherwise skip all later ones.
 """
 
 from __future__ import annotations
@@ -8,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from streamlog import pitfalls
-from streamlog.streams.rows.text_order import SAMPLE_VALUES
+from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.times import parse_timestamp
 
+SAMPLE_VALUES: Final = 32
 DISTINCT_VALUES_MIN: Final = 3
 """Fewer strings than this may all be placeholders."""
 SAMPLED_BATCHES: Final = 32
@@ -24,19 +25,20 @@ class ValueSample:
     def __init__(self) -> None:
         self._values: set[Value] = set()
         self._batches = 0
+        self.may_discard = True
+        """Whether the application's error policy skips records."""
 
     def add(self, column: Sequence[Value]) -> None:
         if self._batches < SAMPLED_BATCHES:
             self._batches += 1
             self._values.update(value for value in column[:SAMPLE_VALUES] if type(value) in (str, int, float))
 
-    def gives_way(self, subject: object, stored: Value, new: Value) -> bool:
-        """Return whether a stored value is less plausible than a new one, and warn if so."""
-        if self._plausibility(stored) >= self._plausibility(new):
-            return False
-        message = f"it discards the earlier value {stored!r:.80}, which cannot be compared with {new!r:.80}"
-        pitfalls.warn("incomparable-value", str(subject), message, count=0)
-        return True
+    def discard(self, subject: object, stored: Value, new: Value) -> None:
+        """Log that a stored value gives way to a new one, or raise TypeError if it must stay."""
+        problem = f"{subject} cannot compare the earlier value {stored!r:.80} with {new!r:.80}"
+        if not self.may_discard or self._plausibility(stored) >= self._plausibility(new):
+            raise TypeError(problem) from None
+        Logger("streamlog.streams").log(WARNING, "%s, and discards the earlier one", problem)
 
     def _plausibility(self, value: Value) -> int:
         """Rank containers lowest. Text ranks below numbers, unless it is a time or most values are text."""
