@@ -221,7 +221,7 @@ def test_total_of_late_records_is_logged_when_the_run_ends(caplog):
                     producer.send("clicks", b"1", key=key, partition=partition, timestamp=number)
                 producer.send("clicks", b"0", key=key, partition=partition, timestamp=1_000_001)
         app = Streams(cluster, "app", on_error="skip", commit_records=16)
-        clicks = app.stream("clicks", value="json").group_by_key().window(tumbling("1s"))
+        clicks = app.stream("clicks", value="json").group_by_key().window(tumbling("1s", grace="0s"))
         clicks.reduce(lambda total, value: total / value)
         report = app.run(stop_at_end=True)
         first, total = [text for text in caplog.messages if text.endswith("[late-records]")]

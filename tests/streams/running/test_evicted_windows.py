@@ -1,11 +1,12 @@
-"""Windows are kept after their end, and reading a range of evicted ones is reported."""
+"""Windows are kept after their end, and reading a range of evicted ones raises."""
 
 import pytest
 
 from streamlog import Streams, hopping, session, sliding, tumbling
+from streamlog.errors import ConfigError
 from tests.streams.scenes import DAY, HOUR, KEYS, START, expire, send, warned
 
-WINDOWS = [tumbling("1d"), hopping("1d", "12h"), sliding("1d"), session("1h")]
+WINDOWS = [tumbling("1d", keep="1d"), hopping("1d", "12h", keep="1d"), sliding("1d"), session("1h")]
 
 
 def counts(cluster, windows, *hours):
@@ -16,24 +17,28 @@ def counts(cluster, windows, *hours):
     return app.store("n")
 
 
-@pytest.mark.parametrize(
-    ("hour", "expected", "warnings"), [(24, [2, 1], []), (47, [2, 1], []), (48, [1], ["windows-evicted"])]
-)
-def test_yesterday_can_be_read_all_day(cluster, hour, expected, warnings):
-    store = counts(cluster, tumbling("1d"), 9, 23, hour)
-    assert [window.value for window in store.windows("a", since=START)] == expected
-    assert list(warned()) == warnings
+def check_is_incomplete(store, key, **limits):
+    with pytest.raises(ConfigError, match=r"since=store.kept_since_ms, or increase keep="):
+        store.windows(key, **limits)
+
+
+def test_yesterday_can_be_read_all_day(cluster):
+    windows = tumbling("1d", keep="1d")
+    assert [window.value for window in counts(cluster, windows, 9, 23, 47).windows("a", since=START)] == [
+        2,
+        1,
+    ]
+    check_is_incomplete(counts(cluster, windows, 48), "a", since=START)
 
 
 @pytest.mark.parametrize("windows", WINDOWS, ids=repr)
-def test_range_is_reported_only_once_windows_are_evicted(cluster, windows):
+def test_range_raises_only_once_windows_are_evicted(cluster, windows):
     counts(cluster, windows, 1, 2).windows("a", since=START - 30 * DAY)
     assert not warned()
     for store in (counts(cluster, windows, 200), counts(cluster, windows)):
         assert store.windows("a", since=store.kept_since_ms) == store.windows("a") and not warned()
         for limits in ({"since": START}, {"until": START + DAY}):
-            store.windows("a", **limits)
-            assert list(warned()) == ["windows-evicted"]
+            check_is_incomplete(store, "a", **limits)
 
 
 def test_longer_retention_does_not_revive_an_incomplete_window(cluster):
@@ -43,8 +48,8 @@ def test_longer_retention_does_not_revive_an_incomplete_window(cluster):
     reader.stream("scans", key="str").group_by_key().window(tumbling("1d")).count("n")
     assert [window.start_ms for window in reader.store("n").windows("a")] == [START + DAY]
     store = counts(cluster, tumbling("1d"), 25)
-    assert store.windows("a", since=START) == [(START + DAY, START + 2 * DAY, 2)]
-    assert list(warned()) == ["windows-evicted"]
+    assert store.windows("a") == [(START + DAY, START + 2 * DAY, 2)]
+    check_is_incomplete(store, "a", since=START)
 
 
 def test_longer_retention_shows_no_partial_sliding_window(cluster):
@@ -65,7 +70,7 @@ def test_longer_retention_shows_no_partial_sliding_window(cluster):
         for store in (program(keep).store("n"), app.store("n")):
             assert list(store.items()) == before
             assert store.windows("d", since=START - 5 * HOUR) and not warned()
-            assert store.windows("a", since=START) and list(warned()) == ["windows-evicted"]
+            check_is_incomplete(store, "a", since=START)
     app.reset("n")
     assert store.windows("a", since=START - DAY)[0] == (START - 5 * HOUR, START, 1) and not warned()
 

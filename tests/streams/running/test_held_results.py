@@ -9,7 +9,7 @@ from tests.streams.scenes import DAY, KEYS, MINUTE, START, latest, send, warned,
 from tests.support.sharing import open_guest
 from tests.support.waiting import until
 
-HELD = ["idle-partition-holds-results"]
+HELD = ["results-held-back"]
 
 
 def finals(stream, windows=None):
@@ -57,6 +57,15 @@ def test_option_releases_the_results_that_the_warning_reports_once(cluster, name
         send(cluster, "readings", [("a", {"n": 1}, START + 120 * MINUTE)])
         program(cluster, STEPS[name], skip_idle_partitions=option).run(stop_at_end=True)
         assert (quiet_keys(cluster), list(warned())) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "held"), [("windows", "open window"), ("sessions", "open window"), ("join", "unmatched record")]
+)
+def test_notice_counts_what_is_held_back(cluster, name, held):
+    go_quiet(cluster)
+    program(cluster, STEPS[name]).run(stop_at_end=True)
+    assert f"holds back 1 {held}." in warned()["results-held-back"]
 
 
 def test_partitions_that_end_at_nearly_the_same_time_are_not_reported(cluster):

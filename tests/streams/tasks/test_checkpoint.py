@@ -112,7 +112,7 @@ def test_checkpoint_restores_windows_and_stream_time(tmp_path, restored):
                 for key in range(20):
                     producer.send("in", b"x", key=b"%d" % key, timestamp=at_ms)
             app = Streams(cluster, "app")
-            app.stream("in", key="str").group_by_key().window(tumbling("10s")).count("n").to("out")
+            app.stream("in", key="str").group_by_key().window(tumbling("10s", "0s")).count("n").to("out")
             app.run(stop_at_end=True)
             return [window.value for window in app.store("n").windows("1")]
 

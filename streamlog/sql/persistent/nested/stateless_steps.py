@@ -255,9 +255,9 @@ def retimed(
         return rows.with_timestamps([max(0, time_ms - shift_ms) for time_ms in times] if shift_ms else times)
 
     of = flow.of
-    stream = of.program.stream(
-        _timed_step(step, flow, "time", time, retime), of.key_format, of.value_format, of.is_moved
-    )
+    node = _timed_step(step, flow, "time", time, retime)
+    node.shift_ms = max(abs(low), abs(high))
+    stream = of.program.stream(node, of.key_format, of.value_format, of.is_moved)
     times = {name: (first - high, other - low) for name, (first, other) in flow.times.items()}
     if isinstance(time, syntax.Name):
         times[time.name] = shift_ms, shift_ms
