@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 _EARLIER_INPUTS: Final = STATUS_PREFIX + "inputs:"
 """Followed by the topic of a stream, the key for the IDs of the topics from which ended queries have filled it."""
+_LEFT_TOPIC: Final = STATUS_PREFIX + "left:"
+"""Followed by the name of a dropped query, the key for the ID and the name of the topic that it has left."""
 
 
 class Context:
@@ -152,6 +154,24 @@ class Context:
     def forget_inputs(self, topic: str) -> None:
         """Remove the `earlier_inputs` of a topic that has been deleted."""
         self.catalogue.log.update(_EARLIER_INPUTS + topic, lambda _: None)
+
+    def note_left_topic(self, name: str, topic: str | None) -> None:
+        """Record the topic of a query that is dropped without it, or with None, that there is none."""
+        note = (
+            f"{self.cluster.topic(topic).topic_id} {topic}" if topic and topic in self.cluster.topics else ""
+        )
+        self.catalogue.log.update(_LEFT_TOPIC + name.upper(), lambda _: note.encode() or None)
+
+    def left_topic(self, name: str) -> str | None:
+        """Return the topic that a dropped query has left, unless it has been recreated or is in use again."""
+        note = self.catalogue.log.read().values.get(_LEFT_TOPIC + name.upper(), b"").decode()
+        topic_id, _, topic = note.partition(" ")
+        entries = self.catalogue.entries().values()
+        if topic not in self.cluster.topics or any(
+            each.create and each.declared.topic == topic for each in entries
+        ):
+            return None
+        return topic if self.cluster.topic(topic).topic_id == topic_id else None
 
     def catch_up(self, names: Sequence[str]) -> None:
         """Bring the given tables up to date with their sources."""

@@ -45,6 +45,8 @@ class Hooks:
     """Whether all stores are rebuilt together, because an edit can renumber them. Outputs are then corrected too."""
     owns_outputs = False
     """Whether nothing else writes to the outputs, so that any of their rows may be replaced or deleted."""
+    table_output: str | None = None
+    """The output that holds the program's table, if its steps do not show that."""
     converts_streams_to_tables = False
     """Whether every input starts as a stream, and is a table only from a `to_table` step or `declare_input` on."""
 

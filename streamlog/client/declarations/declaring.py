@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
-from streamlog import pitfalls
-from streamlog.client.cluster_core import backend_of
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.declarations.declaration_checks import check_records
 from streamlog.client.declarations.declared_reading import bound_formats
-from streamlog.client.declarations.default_retention import RETENTION, keep_records
+from streamlog.client.declarations.default_retention import RETENTION, default_retention_ms, keep_records
 from streamlog.client.declarations.descriptions import Declaration
 from streamlog.client.declarations.existing_topics import check_declaration
 from streamlog.client.declarations.indexing import apply_index, check_indexable
@@ -23,9 +22,8 @@ from streamlog.client.handles import Formats, declared_tables
 from streamlog.client.serde import SchemaSerde
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_values import last_known_values
-from streamlog.config.cluster_config import KAFKA_RETENTION_MS
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
-from streamlog.errors import ReadOnlyError, TopicAlreadyExistsError
+from streamlog.errors import ConfigError, ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.descriptions import EVENTS, TABLE, Description
 
@@ -80,6 +78,8 @@ def declare_topic(
     formats = bound_formats(cluster, name, formats, declaration.merged.value)
     if existed:
         check_records(cluster, name, formats, declaration)
+    if table and existed and declaration.is_first and RETENTION not in overrides and is_remote(cluster):
+        _check_rows_stay(cluster, name)  # in a directory, `keep_records` removes the default
     declaration.store()
     edits.apply(is_table=table)
     for codec, is_key in (formats.key, True), (formats.value, False):
@@ -88,8 +88,6 @@ def declare_topic(
                 codec.bind(cluster, name, key=is_key).prepare()
     if existed and RETENTION not in overrides:
         formats = formats._replace(check_write=keep_records(cluster, name))
-    if table and existed and declaration.is_first:
-        _warn_of_expiring_rows(cluster, name, overrides)
     if wants_index is not None:
         apply_index(cluster, name, wants_index)
     if table:
@@ -108,20 +106,17 @@ def _ignores_limits(cluster: ClusterClients, topic: str, overrides: Mapping[str,
     return "delete" not in readable_config(cluster, topic).get(POLICY, EXPIRING)
 
 
-def _warn_of_expiring_rows(cluster: ClusterClients, topic: str, overrides: Mapping[str, str]) -> None:
-    """Warn if a topic that has become a table has a retention that the declaration does not state."""
-    config = readable_config(cluster, topic)
-    limits = [
-        f"{option}={config[option]}"
-        for option in LIMITS
-        if config.get(option, "-1") != "-1" and option not in overrides
-    ]
-    if limits and "delete" in config.get(POLICY, ""):
-        message = (
-            f"it is declared as a table, but {' and '.join(limits)} deletes the rows that are not updated"
+def _check_rows_stay(cluster: ClusterClients, topic: str) -> None:
+    """Raise ConfigError if a topic that is becoming a table deletes rows although no one has asked for that."""
+    if (retention_ms := default_retention_ms(cluster, topic)) is not None:
+        raise ConfigError(
+            f"topic {topic!r} cannot be a table, because Kafka would delete the rows that are not updated within the "
+            f"brokers' default of {retention_ms} ms; keep them with cluster.topic({topic!r}).alter_config("
+            f"cleanup_policy='compact'), or pass retention_ms={retention_ms} to declare_topic",
+            option="retention_ms",
+            topic=topic,
+            is_mistake=True,
         )
-        remedy = 'Keep them with `alter_config(cleanup_policy="compact")`, or pass that retention to `declare_topic`'
-        pitfalls.warn("table-topic-expires", f"topic {topic!r}", message, count=0, remedy=remedy)
 
 
 def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, str]:
@@ -130,10 +125,3 @@ def _with_defaults(overrides: Mapping[str, str], is_table: bool) -> dict[str, st
     if is_table:  # compaction alone would ignore a retention that the program has given
         defaults[POLICY] = EXPIRING if _is_limited(overrides) else "compact"
     return {**defaults, **overrides}
-
-
-def has_default_expiry(cluster: ClusterClients, topic: str) -> bool:
-    """Return whether a topic deletes its records after a week only because it was given no retention."""
-    config = readable_config(cluster, topic)
-    expires = config.get(RETENTION) == str(KAFKA_RETENTION_MS) and "delete" in config.get(POLICY, "")
-    return expires and RETENTION not in cluster.topic(topic).config_overrides

@@ -46,6 +46,19 @@ def keep_records(cluster: ClusterClients, topic: str) -> Callable[[], None] | No
     return check_write if inherited else None
 
 
+def default_retention_ms(cluster: ClusterClients, topic: str) -> int | None:
+    """Return the age at which a topic deletes its records, if it does so only because it was given no retention."""
+    if is_remote(cluster):
+        return int(_inherited_retention(cluster, topic) or 0) or None
+    config = readable_config(cluster, topic)
+    expires = config.get(RETENTION) == str(KAFKA_RETENTION_MS) and "delete" in config["cleanup.policy"]
+    return (
+        KAFKA_RETENTION_MS
+        if expires and FROM_KAFKA_CLIENT in backend_of(cluster).topic(topic).config
+        else None
+    )
+
+
 def _inherited_retention(cluster: ClusterClients, topic: str) -> str | None:
     """Return the retention of a Kafka topic if it is finite, and neither the topic nor `connect` has set it."""
     backend, config = backend_of(cluster), readable_config(cluster, topic)

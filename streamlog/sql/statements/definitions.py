@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.declaring import has_default_expiry
+from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.declarations.descriptions import describe_output
 from streamlog.client.rows import Rows
 from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, readable_config
+from streamlog.config.durations import format_duration
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.declared.traits import TIMES
@@ -37,11 +38,11 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.upgrade.steps import upgraded
-from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of_dropped
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import VERSION
+from streamlog.sql.statements.leftovers import check_leftovers
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
     register_schemas,
@@ -52,6 +53,9 @@ from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
+
+_KEPT: Final = {"retention.ms": "-1"}
+"""A new topic keeps its records, unless the statement sets a retention."""
 
 
 def create(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -82,19 +86,27 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
-    if (
-        known.kind == "TABLE"
-        and known.retention_ms is None
-        and has_default_expiry(context.cluster, known.topic)
-    ):
-        message = f"its topic {known.topic!r} deletes records after the default of seven days, and their rows with them"
-        warn_by_name("table-topic-expires", f"table {made.name}", message, known.topic)
     entry = CatalogueEntry(
         written, semantics_version=VERSION, key_forms=forms, versions=versions_of(context, known)
     )
+    if known.kind == "TABLE" and known.retention_ms is None and before is None:
+        _check_rows_stay(context, text, made, entry)
     context.catalogue.put(made.name, entry)
     warn_of_added_columns(context, before, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
+
+
+def _check_rows_stay(context: Context, text: str, made: syntax.Create, entry: CatalogueEntry) -> None:
+    """Raise SqlError if the topic of a new table deletes its rows although no one has asked for that."""
+    topic = entry.declared.topic
+    if (retention_ms := default_retention_ms(context.cluster, topic)) is None:
+        return
+    problem = f"the topic {topic} deletes rows after the default of {format_duration(retention_ms)}"
+    remedy = f"To keep the rows, call cluster.topic({topic!r}).alter_config(cleanup_policy='compact')"
+    if not context.planner.is_ksqldb(entry):
+        message = f"{problem}. {remedy}, or add WITH (cleanup_policy='delete', retention_ms={retention_ms})"
+        raise error_at(text, made.at, made.width, message)
+    warn_by_name("ksqldb-dialect", f"table {made.name}", problem, topic, remedy)
 
 
 def create_as(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -140,8 +152,6 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         options.pop(option, None)
     if before is None or before.query:
         refuse_loop(context, text, made, topic, persistent)
-    if before is None:
-        _check_leftovers(context, text, made, topic, persistent.topics)
     written, known = _result(context, text, made, before, persistent, topic, options, target)
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
@@ -163,6 +173,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     if before is not None:
         entry.key_forms, entry.inferred_types = before.key_forms, before.inferred_types
     context.set_policy(text, made, entry, policy)
+    if before is None:
+        entry.has_earlier_rows = check_leftovers(context, text, made, entry, decision)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
@@ -237,9 +249,7 @@ def _start(
     """Store and start the query of a CREATE ... AS SELECT, and describe the outcome."""
     subject = f"{made.kind.lower()} {made.name} with {persistent.rules} semantics; its query runs"
     sentences = [f"created {subject}"]
-    if replacement is None:
-        warn_of_repeated_rows(context, entry)
-    else:
+    if replacement is not None:
         sentences = [f"{'rebuilt' if replacement.apply() else 'replaced'} {subject}"]
         if replacement.rebuilds and made.kind == "STREAM":
             sentences.append("The records that it has written stay as they are")
@@ -247,9 +257,6 @@ def _start(
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
         entry.earlier_rules = [] if replacement.rebuilds else replacement.earlier_rules
         entry.has_earlier_rows = replacement.keeps_earlier_rows
-        entry.accepts_earlier_rows = entry.has_earlier_rows and replacement.accepts_earlier_rows()
-        if replacement.needs_warning:
-            earlier_rows.warn_after_edit(entry)
     context.catch_up_queries.note_history(entry)
     before = context.catalogue.find(entry.name)
     context.catalogue.put(entry.name, entry)
@@ -309,29 +316,6 @@ def keep_running(context: Context, entry: CatalogueEntry) -> None:
             remedy = "Register its functions before the statement, or run it in another process"
             reason = str(error).splitlines()[0]
             pitfalls.warn("query-differs", f"stopped query {entry.name}", reason, count=0, remedy=remedy)
-
-
-def warn_of_repeated_rows(context: Context, entry: CatalogueEntry) -> None:
-    """Warn if a new query is about to write rows to a stream that an earlier query has written from the same input."""
-    target = entry.target(context.catalogue.find)
-    if target is None or target.declared.kind != "STREAM":
-        return
-    topic = target.declared.topic
-    earlier = context.earlier_inputs(target.declared.topic)
-    # Earlier releases left no note. A topic with the name of a query is then taken to hold its rows.
-    is_repeated = earlier & context.input_ids(entry) if earlier else topic.upper() == entry.name.upper()
-    has_rows = any(part.high_watermark > part.log_start_offset for part in context.cluster.topic(topic))
-    if is_repeated and has_rows and context.catalogue.find(entry.name) is None:
-        message = f"its topic {topic!r} already has rows, and query {entry.name} starts from the beginning of its input"
-        remedy = None
-        if entry.create_target is not None:
-            remedy = f"TERMINATE {entry.name}, delete and declare the topic, and INSERT again to have each row once"
-        elif entry.into is not None:
-            remedy = (
-                f"To have each row once, TERMINATE {entry.name}, DROP STREAM {target.name} DELETE TOPIC, and create "
-                "both again, from the input that remains"
-            )
-        pitfalls.warn("stream-topic-has-rows", f"stream {target.name}", message, count=0, remedy=remedy)
 
 
 def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> None:
@@ -414,6 +398,10 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
     made = part.statement
     assert isinstance(made, syntax.Drop)
     entry = context.catalogue.find(made.name)
+    if entry is None and made.deletes_topic and (left := context.left_topic(made.name)):
+        _delete_topic(context, left)
+        context.note_left_topic(made.name, None)
+        return done(f"dropped topic {left}")
     if entry is None or entry.create is None:
         if made.if_exists:
             return done(f"there is no {made.name}")
@@ -430,12 +418,17 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
     _check_unused(context, text, made, entry)
     if entry.query:
         context.end(entry)
+    context.note_left_topic(made.name, known.topic if entry.query and not made.deletes_topic else None)
     context.catalogue.put(made.name, None)
     if made.deletes_topic and known.topic in context.cluster.topics:
-        context.cluster.delete_topic(known.topic)
-        context.chains.forget(known.topic)
-        context.forget_inputs(known.topic)
+        _delete_topic(context, known.topic)
     return done(f"dropped {made.name}" + (f" and topic {known.topic}" if made.deletes_topic else ""))
+
+
+def _delete_topic(context: Context, topic: str) -> None:
+    context.cluster.delete_topic(topic)
+    context.chains.forget(topic)
+    context.forget_inputs(topic)
 
 
 def _check_unused(
@@ -454,33 +447,6 @@ def _check_unused(
                         "DELETE TOPIC and create it again. To edit a query and keep all results, use CREATE OR REPLACE"
                     )
                 raise error_at(text, made.at, made.width, message)
-
-
-def _check_leftovers(
-    context: Context, text: str, made: syntax.CreateAs, topic: str, inputs: Collection[str]
-) -> None:
-    """Refuse or warn if a new query would take over the consumer group or the rows of another program."""
-    cluster = context.cluster
-    read = {tp.topic for tp in cluster.consumer_group(made.name).offsets()}
-    has_rows = (
-        made.kind == "TABLE"
-        and topic in cluster.topics
-        and any(part.high_watermark for part in cluster.topic(topic))
-    )
-    if not (read or has_rows) or context.catalogue.find(made.name) is not None:
-        return  # there is nothing, or another process has just created the same query
-    if foreign := sorted(other for other in read.difference(inputs) if not other.startswith(f"{made.name}-")):
-        message = (
-            f"the consumer group {made.name} belongs to another program, which reads {foreign[0]}; choose another "
-            "name, or delete that group"
-        )
-        raise error_at(text, made.at, made.width, message)
-    if read:
-        message = "it resumes from the offsets of the existing consumer group with its name"
-        pitfalls.warn("query-resumes-group", f"query {made.name}", message, count=0)
-    if has_rows:
-        message = f"its topic {topic!r} already has rows, which readers of the topic will see"
-        pitfalls.warn("table-topic-has-rows", f"table {made.name}", message, count=0)
 
 
 def done(message: str) -> Rows:
@@ -538,15 +504,6 @@ def _over_topic(text: str, made: syntax.Create, topic: str) -> str:
     return f"{re.sub(r'WITH *[(] *[)]$', '', text, flags=re.IGNORECASE)} WITH ({option})"
 
 
-def _has_event_time(context: Context, topics: Sequence[str]) -> bool:
-    """Return whether the topics, or any that feed them, are declared with a timestamp column."""
-    upstream = context.planner.made_of(topics)
-    declarations = (entry.declared for entry in context.catalogue.entries().values() if entry.create)
-    return any(
-        declaration.event_time is not None and declaration.topic in upstream for declaration in declarations
-    )
-
-
 def _make_topic(
     context: Context,
     text: str,
@@ -564,25 +521,16 @@ def _make_topic(
     if exists:
         _check_topic(context, text, node, known)
     elif inputs:
-        # Retention counts from a record's timestamp, so it would delete the results for old events early.
-        has_old_events = (
-            known.event_time
-            or _has_event_time(context, inputs)
-            or any(readable_config(context.cluster, topic).get("retention.ms") == "-1" for topic in inputs)
-        )
-        retention = {"retention.ms": "-1"} if has_old_events else {}
-        options = {**EVENT_TIME, **retention, **known.topic_config}
+        options = {**EVENT_TIME, **_KEPT, **known.topic_config}
         DerivedTopics(context.cluster, inputs).create(
             known.topic, known.partitions or partitions, options, known.replicas
         )
     else:
-        config = known.topic_config
+        config = {**_KEPT, **known.topic_config}
         if known.kind == "STREAM" and known.cleanup_policy is None:
             del config["cleanup.policy"]  # Use the cluster's default.
         try:
-            context.cluster.create_topic(
-                known.topic, known.partitions or partitions, known.replicas, config or None
-            )
+            context.cluster.create_topic(known.topic, known.partitions or partitions, known.replicas, config)
         except TopicAlreadyExistsError:  # another process was faster
             context.cluster.create_topic(known.topic, exist_ok=True)  # waits until the topic is visible
             _check_topic(context, text, node, known)

@@ -35,6 +35,7 @@ from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
 from streamlog.sql.persistent.declared_targets import declared_target, implicit_target
+from streamlog.sql.persistent.edits.replacement import split_decision
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
@@ -45,8 +46,8 @@ from streamlog.sql.statements.definitions import (
     keep_running,
     refuse_loop,
     warn_if_different,
-    warn_of_repeated_rows,
 )
+from streamlog.sql.statements.leftovers import check_leftovers, earlier_inserts
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Column, Parameters, SqlValue
 
@@ -222,14 +223,17 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     persistent.application(context.cluster, "check", target, inserts=True)
     policy, options = split_policy(text, made, options)
     skips_idle, options = split_skip_idle(text, made, options)
+    decision, options = split_decision(text, made, options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
-    if (same := _same_query(context, target.name, query_text, values)) is not None and query_id is None:
-        if made.if_not_exists:
-            return _existing(context, same)
-        pitfalls.warn("insert-query-repeated", f"query {name}", f"it is a copy of {same.name}", count=0)
-    elif query_id is None:
-        _warn_if_edited(context, name, target.name, query)
+    if (
+        query_id is None
+        and made.if_not_exists
+        and (same := _same_query(context, target.name, query_text, values))
+    ):
+        return _existing(context, same)
+    if query_id is None:
+        _check_not_repeated(context, text, made, name, persistent.is_ksqldb)
     if (declared := implicit or declared_target(context, text, made, target.topic)) is not None:
         target = replace(target, target_class=declared.target_class(target))
         declared.check(target, dict(zip(target.order, persistent.columns.values(), strict=True)))
@@ -250,7 +254,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         create_target=create_target,
     )
     context.set_policy(text, made, entry, policy)
-    warn_of_repeated_rows(context, entry)
+    check_leftovers(context, text, made, entry, decision)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
@@ -300,20 +304,28 @@ def _same_query(context: Context, into: str, query: str, parameters: list[Any]) 
     return None
 
 
-def _warn_if_edited(context: Context, name: str, into: str, query: syntax.Query) -> None:
-    """Warn if another INSERT query has the target and the sources of a new one, which may be meant to replace it."""
+def _check_not_repeated(
+    context: Context, text: str, made: syntax.InsertQuery, name: str, is_ksqldb: bool
+) -> None:
+    """Raise SqlError if a query from an earlier script already fills the target from the same sources."""
 
-    def sources(query: syntax.Query) -> set[str]:
-        return {source.name.upper() for source in sources_of(query)}
+    def route(into: str | None, query: syntax.Query) -> tuple[str, set[str]]:
+        return (into or "").upper(), {source.name.upper() for source in sources_of(query)}
 
-    for entry in context.catalogue.entries().values():
-        if (entry.into or "").upper() == into.upper() and sources(query_of(entry)) == sources(query):
-            message = f"query {entry.name} also fills {into} from the same sources, and both now run"
-            remedy = (
-                f"If this is an edit, TERMINATE {quoted(entry.name)}; the rows that both have written remain. "
-                f"To keep both, add WITH (query_id='{name}') to the statement"
-            )
-            pitfalls.warn("insert-query-repeated", f"query {name}", message, count=0, remedy=remedy)
+    own = route(made.name, made.query)
+    entries = context.catalogue.entries().values()
+    running = [entry.name for entry in entries if entry.into and route(entry.into, query_of(entry)) == own]
+    if len(running) <= sum(route(each.name, each.query) == own for each in earlier_inserts.get()):
+        return
+    problem = f"the query {running[0]} already fills {made.name} from the same sources"
+    remedy = "To keep that query if it is the same, write INSERT INTO IF NOT EXISTS"
+    if not is_ksqldb:
+        message = (
+            f"{problem}. {remedy}; to replace it, TERMINATE {quoted(running[0])} first; to run both, add "
+            f"WITH (query_id='{name}')"
+        )
+        raise error_at(text, made.at, made.width, message)
+    pitfalls.warn("ksqldb-dialect", f"query {name}", f"{problem}, and both run", count=0, remedy=remedy)
 
 
 def _existing(context: Context, entry: CatalogueEntry) -> Rows:

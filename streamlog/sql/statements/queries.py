@@ -25,7 +25,7 @@ from streamlog.sql.persistent.edits.rebuilding import (
     describe_loss,
     restoring_on_error,
 )
-from streamlog.sql.persistent.edits.replacement import split_decision
+from streamlog.sql.persistent.edits.replacement import ON_CHANGE, split_decision
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.upgrade.earlier_rules import explained
 from streamlog.sql.persistent.upgrade.steps import upgraded
@@ -139,12 +139,11 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
     with restoring_on_error(context, before):
         if statement.what == "ACCEPT":
             state.accept(*Kind)
-            entry = replace(entry, accepts_earlier_rows=entry.has_earlier_rows)
         else:
             if include_late:
                 state.prepare_backfill(decision.allow_loss)
             is_done = state.rebuild(decision.allow_loss, include_late)
-            entry = replace(entry, has_earlier_rows=False, accepts_earlier_rows=False)
+            entry = replace(entry, has_earlier_rows=False)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
@@ -162,7 +161,9 @@ def insert_query_name(
     entries = context.catalogue.entries()
     for option, _ in options:
         if option != "query_id":
-            raise _unknown_option(text, statement, option, ("query_id", RULES_OPTION, *OPTIONS, SKIP_IDLE))
+            raise _unknown_option(
+                text, statement, option, ("query_id", ON_CHANGE, RULES_OPTION, *OPTIONS, SKIP_IDLE)
+            )
     if not options:
         names = (f"insert-{statement.name}-{number}" for number in count(1))
         return next(name for name in names if name.upper() not in entries)

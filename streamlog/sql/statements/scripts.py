@@ -17,6 +17,7 @@ from streamlog.sql.execution import check_may_change
 from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts
 from streamlog.sql.statements.definitions import done
+from streamlog.sql.statements.leftovers import earlier_inserts
 from streamlog.sql.statements.type_aliases import definition_of
 from streamlog.sql.typedefs import Parameters
 
@@ -52,10 +53,17 @@ class Scripts:
             SqlError: A statement is invalid, or there is none.
         """
         rows = None
+        inserts: list[syntax.InsertQuery] = []
         for piece in self._pieces(text):
             parts = parse_parts(piece)
             for part in parts:
-                rows = self._run_part(piece, part, parameters)
+                token = earlier_inserts.set(inserts)
+                try:
+                    rows = self._run_part(piece, part, parameters)
+                finally:
+                    earlier_inserts.reset(token)
+                if isinstance(part.statement, syntax.InsertQuery):
+                    inserts.append(part.statement)
                 yield rows
             parameters = parameters[parts[-1].parameters.stop :] if parts else parameters
         if rows is None:

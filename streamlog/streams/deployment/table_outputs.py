@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -24,7 +25,7 @@ from streamlog.streams.deployment.outdated_outputs import other_writer
 from streamlog.streams.deployment.parts import output_code, tables_written_by
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.topology import Node, handed_on, reached, topics_of, upstream_of
+from streamlog.streams.rows.topology import Node, handed_on, reached, stores_topic, topics_of, upstream_of
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK, KeyWindowStore
 from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, times_of, windowed_keys
@@ -60,16 +61,19 @@ class TableOutputs:
     def __init__(self, program: ProgramBuilder, cluster: Cluster, facts: Facts) -> None:
         self._program, self._cluster, self._facts = program, cluster, facts
         self._topics = {repr(topic): topic for topic in program.outputs}
-        nodes = () if program.hooks.owns_outputs else program.topology.nodes
-        sinks = [node for node in nodes if node.kind == "to" and holds_rows(node)]
-        self._text = stored_entries(cluster, program.name).get(OUTPUTS) if nodes else None
+        sinks = [node for node in program.topology.nodes if node.kind == "to"]
+        if program.hooks.owns_outputs:
+            sinks = [sink for sink in sinks if sink.detail == repr(program.hooks.table_output)]
+        else:
+            sinks = list(filter(holds_rows, sinks))
+        self._text = stored_entries(cluster, program.name).get(OUTPUTS)
         self._filled = {sink: self._recorded(sink) for sink in sinks}
         accepted = facts.recorded.manifest.accepted if facts.recorded.manifest else ()
         self.outdated = {
             sink: before is not None and self._is_edited(sink, before)
             for sink, before in self._filled.items()
             if facts.offsets_of(tuple(topics_of(upstream_of([sink]))))
-            and (_has_stored_rows(sink) or tables_written_by(sink)[0] not in accepted)
+            and (_has_stored_rows(sink) or self._name(sink) not in accepted)
             and (before is None or self._is_edited(sink, before) or before.topic_id != self._topic_id(sink))
         }
         others = program.output_descriptions.keys() - {self._topics.get(sink.detail) for sink in sinks}
@@ -89,15 +93,21 @@ class TableOutputs:
         is_empty = topic is not None and not (
             current.topic_id and any(part.high_watermark for part in self._cluster.topic(topic))
         )
-        if is_empty and not self._facts.members:
+        if not (current.topic_id or topic is None) or (is_empty and not self._facts.members and current.code):
             return None
         manifest = self._facts.recorded.manifest
         known = manifest.outputs.get(current.sink) if manifest else None
         return current if known is None else msgspec.structs.replace(current, code=known.code)
 
     def _current(self, sink: Node) -> FilledOutput:
+        if self._program.hooks.owns_outputs:  # the statement that edits a query decides about its rows
+            return FilledOutput(repr(sink), [], self._topic_id(sink), {})
         code = output_code(self._program, sink)
         return FilledOutput(repr(sink), tables_written_by(sink), self._topic_id(sink), code)
+
+    def _name(self, sink: Node) -> str:
+        """Return the name for a finding about a sink, which is that of the store to rebuild if it has one."""
+        return next(iter(tables_written_by(sink)), self._program.name)
 
     def _topic_id(self, sink: Node) -> str:
         topic = self._topics.get(sink.detail)
@@ -113,15 +123,17 @@ class TableOutputs:
             return [other_version(self._program.name, "outputs")]
         findings = []
         for sink, is_edited in self.outdated.items():
-            store = tables_written_by(sink)[0]
-            problem = f"the output {sink.detail} lacks the {'edited' if is_edited else 'current'} rows of store {store!r}"
+            store = self._name(sink)
+            problem = (
+                f"the output {sink.detail} lacks the {'edited' if is_edited else 'current'} rows of {store!r}"
+            )
             if _has_stored_rows(sink):
                 findings.append(
                     Finding(Kind.OUTDATED, store, f"{problem}; the next start writes them", is_safe=True)
                 )
             else:
                 findings.append(Finding(Kind.UNFILLED, store, problem, (REBUILD, ACCEPT)))
-        return findings
+        return list(dict.fromkeys(findings))
 
     def record(self) -> None:
         """Store the version that has filled each output. Call this once the topics exist."""
@@ -129,9 +141,11 @@ class TableOutputs:
             before if sink in self.outdated else self._current(sink) for sink, before in self._filled.items()
         ]
         text = msgspec.json.encode(list(filter(None, entries))).decode()
-        has_entry = self._text is not None or self._facts.recorded.manifest is not None
-        if text != self._text and (entries or has_entry) and not self._program.hooks.owns_outputs:
-            with suppress(AuthorizationError):  # a program that only copies a table needs no topic of its own
+        has_topic = self._text is not None or stores_topic(self._program.name) in self._cluster.topics
+        # Without state, only an application that copies a table needs the topic for this.
+        is_needed = has_topic or (entries and not self._program.hooks.owns_outputs)
+        if text != self._text and is_needed and (entries or not self._program.hooks.owns_outputs):
+            with suppress(AuthorizationError):  # such a program need not be allowed to create it
                 note_meanings(
                     self._cluster, self._program.name, {OUTPUTS: text}, self._program.topology.inputs
                 )
@@ -151,17 +165,14 @@ class TableOutputs:
         for name in dict.fromkeys(map(repr, self.outdated)):
             sinks = [node for node in program.topology.nodes if repr(node) == name]
             records: dict[str, dict[bytes | None, Record]] = {}
+            tables = [sink for sink in sinks if sink in self._filled and _has_stored_rows(sink)]
             # The keys of a new output, or of one with other writers, may have rows that this program did not write.
-            deletes = any(map(self.outdated.get, sinks)) and all(
-                holds_rows(sink) and _has_stored_rows(sink) for sink in sinks
-            )
-            for as_tombstones in (
-                (True, False) if deletes and not other_writer(program, cluster, sinks[0]) else (False,)
-            ):
-                for sink in filter(_has_stored_rows, filter(self._filled.__contains__, sinks)):
-                    for record in self._results(tasks, sink, as_tombstones):
-                        if as_tombstones or record.value is not None:
-                            records.setdefault(record.topic, {})[record.key] = record
+            deletes = any(map(self.outdated.get, sinks)) and tables == sinks
+            deletes = deletes and not other_writer(program, cluster, sinks[0])
+            for as_tombstones, sink in product((True, False) if deletes else (False,), tables):
+                for record in self._results(tasks, sink, as_tombstones):
+                    if as_tombstones or record.value is not None:
+                        records.setdefault(record.topic, {})[record.key] = record
             create(set(records))
             for topic, results in records.items():
                 written = {}
@@ -207,11 +218,13 @@ def holds_rows(sink: Node) -> bool:
 
 def _has_stored_rows(sink: Node) -> bool:
     """Return whether the stores before a sink have the rows of their tables. Sliding windows and a top-N do not."""
-    specs = [step.store for step in _steps_from_stores(sink) if step.store]
+    steps = _steps_from_stores(sink)
+    if not tables_written_by(sink) or any(step.kind in ("final", "move") for step in steps):
+        return False
     return not any(
         spec.is_internal
         or (spec.windows and not isinstance(spec.windows, TimeWindows) and not spec.windows.merges)
-        for spec in specs
+        for spec in (step.store for step in steps if step.store)
     )
 
 

@@ -8,6 +8,7 @@ from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.deployment.outdated_outputs import note_outdated, note_unknown_groups
 from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, has_lost_rows
-from streamlog.streams.deployment.survey import read_committed
+from streamlog.streams.deployment.survey import count_records, read_committed
+from streamlog.streams.deployment.table_outputs import latest_rows
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.planning import deployment_of

@@ -10,6 +10,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from streamlog import count
+from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.connectors import resend
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
@@ -53,49 +54,41 @@ def check_hours(shop):
 # -- edits ---------------------------------------------------------------------------------------------------
 
 
-@follows("[query-differs]", "To compute it again from its input, add WITH", expires=True)
+@follows("[query-differs]", "To compute it again from its input, add WITH")
 def edit_and_rebuild(shop):
-    start(shop)
+    start(shop), shop.delete_before(START + HOUR)
     shop.sql(f"CREATE TABLE IF NOT EXISTS totals {LARGE_SUMS}")
     message = shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {LARGE_SUMS}")
-    assert ("records that remain" in message) == shop.expires
     shop.sql(f"CREATE OR REPLACE TABLE totals {quoted(message, 'input, add (WITH .*)')} {LARGE_SUMS}")
     shop.check_table(totals(shop.remaining, 50))
 
 
-@follows(
-    "To keep the state and apply", "[replaced-table-keeps-rows]", "to compute all rows again", expires=True
-)
+@follows("To keep the state and apply", "To rebuild it regardless")
 def edit_and_accept(shop):
+    shop.expires = True
     start(shop)
     message = shop.error(shop.sql, f"CREATE OR REPLACE TABLE totals {LARGE_SUMS}")
     shop.sql(f"CREATE OR REPLACE TABLE totals {quoted(message, 'records, add (WITH .*?[)])')} {LARGE_SUMS}")
     shop.check_table(totals([*shop.sales, *shop.sell()[1::2]]))
-    rebuild(shop, shop.warning("replaced-table-keeps-rows"))
+    rebuild(shop, "REBUILD totals")
     shop.check_table(totals(shop.remaining, 50))
 
 
-@follows(", or ACCEPT {} to keep them")
-def earlier_rows_are_accepted(shop):
-    start(shop)
-    for lowest in (0, 10_000):
-        query = f"SELECT id, SUM(n) AS n FROM sales GROUP BY id HAVING SUM(n) > {lowest}"
-        shop.sql(f"CREATE OR REPLACE TABLE large AS {query}; SELECT * FROM large")
-    shop.sql(quoted(shop.warning("replaced-table-keeps-rows"), r"ACCEPT \w+"))
-    assert not shop.sql("SELECT * FROM large").warnings
-    assert {key: row["n"] for key, row in latest(shop.cluster, "large").items()} == totals(shop.sales)
+@follows("To compute them again, run REBUILD", expires=True)
+def edit_in_the_dialect(shop):
+    start(shop, f"CREATE TABLE totals WITH (semantics='ksqldb') {SUMS}")
+    shop.sql(f"CREATE OR REPLACE TABLE totals WITH (semantics='ksqldb') {LARGE_SUMS}")
+    rebuild(shop, shop.warning("ksqldb-dialect"))
+    shop.check_table(totals(shop.remaining, 50))
 
 
-@follows("come from its query", "is filled by a query", "from its input, run REBUILD", expires=True)
+@follows("come from its query", "is filled by a query")
 def column_added(shop):
     start(shop, "CREATE TABLE totals AS SELECT id, COUNT(*) AS c FROM sales GROUP BY id")
     shop.error(shop.sql, "ALTER TABLE totals ADD COLUMN n INT")
     shop.error(shop.sql, "CREATE OR REPLACE TABLE totals (id STRING PRIMARY KEY, n INT)")
-    shop.sql(
-        f"CREATE OR REPLACE TABLE totals {SUMS.replace('id,', 'id, COUNT(*) AS c,')}; SELECT * FROM totals"
-    )
-    rebuild(shop, shop.warning("aggregate-starts-empty"))
-    shop.check_table(totals(shop.remaining))
+    shop.sql(f"CREATE OR REPLACE TABLE totals {SUMS.replace('id,', 'id, COUNT(*) AS c,')}")
+    shop.check_table(totals(shop.sales))
 
 
 @follows("To keep old and new results apart")
@@ -165,26 +158,40 @@ def terminated_stream_replaced(shop):
     check_stream(shop, shop.remaining)
 
 
-@follows("already exists; DROP it first", "so add DELETE TOPIC", "[stream-topic-has-rows]", expires=True)
+@follows("already exists; DROP it first", "so add DELETE TOPIC", "without them, run DROP", expires=True)
 def stream_recreated(shop):
     create = f"CREATE STREAM copy WITH (kafka_topic='copies') AS {COPY}"
     start(shop, create, "copy")
     shop.error(shop.sql, create)
-    shop.sql(f"DROP STREAM copy; {create}; DROP STREAM copy DELETE TOPIC; {create}")
+    shop.sql(f"{quoted(shop.error(shop.sql, f'DROP STREAM copy; {create}'), DROP)}; {create}")
     check_stream(shop, shop.remaining)
 
 
-@follows("[table-topic-has-rows]", "To rebuild it regardless")
-def table_recreated(shop):
-    shop.expires = True
-    start(shop), rebuild(shop, "REBUILD totals")
-    shop.sql(
-        f"DROP TABLE totals; CREATE TABLE totals {SUMS}; DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}"
-    )
-    shop.check_table(expected := totals(shop.remaining))
-    shop.delete_before(START + DAY)
-    shop.sql(f"CREATE OR REPLACE TABLE totals {SUMS} HAVING SUM(n) > 0")
-    shop.check_table(expected)
+@follows("To start without them, delete the topic", expires=True)
+def insert_into_declared_topic_repeated(shop):
+    script = f"INSERT INTO copy {COPY}"
+    shop.cluster.declare_topic("copy", key=str, value="json")
+    start(shop, script, "copy")
+    shop.error(shop.sql, f"TERMINATE ALL; {script}")
+    shop.cluster.delete_topic("copy")
+    shop.cluster.declare_topic("copy", key=str, value="json")
+    shop.sql(script)
+    check_stream(shop, shop.remaining)
+
+
+@follows("To keep that query if it is the same", "to replace it, TERMINATE")
+def insert_replaced(shop):
+    insert = f"INSERT INTO copy WITH (on_change='accept') {COPY} WHERE n >= 50"
+    start(shop, f"CREATE STREAM copy (id STRING KEY, n INT); INSERT INTO copy {COPY} WHERE n < 50", "copy")
+    shop.sql(f"{quoted(shop.error(shop.sql, insert), '(TERMINATE .*?) first')}; {insert}")
+    check_stream(shop, shop.sales)
+
+
+@follows("To keep the rows, call")
+def table_over_an_expiring_topic(shop):
+    shop.cluster.create_topic("rows", 2, config={FROM_KAFKA_CLIENT: "true"})
+    create = "CREATE TABLE rows (id STRING PRIMARY KEY, n INT)"
+    shop.call(shop.error(shop.sql, create), r"cluster\.topic.*?'compact'\)"), shop.sql(create)
 
 
 @follows("TERMINATE it first", "freezes its results", "DELETE TOPIC and repeat the statement", expires=True)
@@ -209,51 +216,6 @@ def insert_edited(shop):
     check_stream(shop, shop.sales + [sale for sale in shop.sales if sale[1]["n"] >= 50])
 
 
-@follows("If this is an edit, TERMINATE", ways="edit both")
-def insert_without_an_id_edited(shop, way):
-    insert = "INSERT INTO IF NOT EXISTS copy {} " + COPY
-    other = "CREATE STREAM other (id STRING KEY, n INT); INSERT INTO copy SELECT id, n FROM other"
-    start(shop, f"CREATE STREAM copy (id STRING KEY, n INT); {insert.format('')}; {other}", "copy")
-    assert "insert-query-repeated" not in warned()
-    insert += " WHERE n >= 50"
-    shop.sql(insert.format(""))
-    message = shop.warning("insert-query-repeated")
-    before = list(shop.sales)
-    if way == "edit":
-        shop.sql(f"{quoted(message, 'TERMINATE [^;]*')}; {insert.format('')}")
-    else:
-        shop.sql(insert.format(quoted(message, r"WITH \(.*?\)")))
-    shop.sell()
-    large = [sale for sale in shop.sales if sale[1]["n"] >= 50]
-    check_stream(shop, (before if way == "edit" else shop.sales) + large)
-    assert "insert-query-repeated" not in warned()
-
-
-@follows("[insert-query-repeated]", "To have each row once, TERMINATE", expires=True)
-def insert_repeated(shop):
-    script = f"CREATE STREAM IF NOT EXISTS copy (id STRING KEY, n INT); INSERT INTO IF NOT EXISTS copy {COPY}"
-    start(shop, f"{script}; INSERT INTO copy {COPY}", "copy")
-    shop.sql(f"TERMINATE `insert-copy-2`; {script}")
-    check_stream(shop, shop.sales * 2 + shop.sell())
-    shop.sql(f"TERMINATE ALL; {script}")
-    message = shop.warning("stream-topic-has-rows")
-    shop.sql(f"{quoted(message, 'TERMINATE [^,]*')}; {quoted(message, DROP)}; {script}")
-    check_stream(shop, shop.remaining)
-
-
-@follows("delete and declare the topic", expires=True)
-def insert_into_declared_topic_repeated(shop):
-    script = f"INSERT INTO copy {COPY}"
-    shop.cluster.declare_topic("copy", key=str, value="json")
-    start(shop, script, "copy")
-    shop.sql(f"TERMINATE ALL; {script}")
-    shop.sql(quoted(shop.warning("stream-topic-has-rows"), "TERMINATE [^,]*"))
-    shop.cluster.delete_topic("copy")
-    shop.cluster.declare_topic("copy", key=str, value="json")
-    shop.sql(script)
-    check_stream(shop, shop.remaining)
-
-
 @follows("To keep the zones, DROP that result", "[query-drops-zones]")
 def time_is_only_in_an_earlier_key(shop):
     visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
@@ -269,14 +231,6 @@ def time_is_only_in_an_earlier_key(shop):
     copies = shop.cluster.declare_topic("copies", value=visit)
     shop.sql(script.format("WITH (key_in_value=true)"))
     assert [record.value for record in copies.read()] == [sent]
-
-
-@follows("[query-resumes-group]", expires=True)
-def group_exists(shop):
-    shop.run(lambda app, sales: sales.to("other"), name="totals")
-    start(shop)
-    shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
-    shop.check_table(totals(shop.remaining))
 
 
 # -- queries that stop or wait -------------------------------------------------------------------------------
@@ -303,15 +257,6 @@ def state_lost_and_accepted(shop):
 @follows("DROP its stream or table with DELETE TOPIC", expires=True)
 def changelog_grown(shop):
     refusal(shop, lambda changelog: changelog.add_partitions(3))
-    shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
-    shop.check_table(totals(shop.remaining))
-
-
-@follows("DROP its stream or table with DELETE TOPIC", "[output-topic-missing]", expires=True)
-def output_of_a_query_deleted(shop):
-    start(shop), shop.sql("PAUSE totals"), shop.cluster.delete_topic("totals")
-    shop.sql("RESUME totals; SELECT * FROM totals")
-    assert "app." not in shop.warning("output-topic-missing")
     shop.sql(f"DROP TABLE totals DELETE TOPIC; CREATE TABLE totals {SUMS}")
     shop.check_table(totals(shop.remaining))
 

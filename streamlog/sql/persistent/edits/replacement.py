@@ -1,9 +1,9 @@
 """CREATE OR REPLACE ... AS, which replaces a query while keeping its offsets.
 
 The state is compared as that of any streams application, and is kept wherever that would keep it. A table that is
-only looked up is read again if other columns are needed. Any other change needs a decision in the option `on_change`:
-'accept' keeps the state, and 'rebuild' computes it and the query's table again. A nested view of tables, and
-any view of views, is rebuilt without that option if its rows change, because it is meant to equal its SELECT.
+only looked up is read again if other columns are needed. A table whose rows would change is rebuilt, so that it
+equals its new SELECT. The option `on_change` overrides that, and decides about the state of a stream: 'accept' keeps
+the state, and 'rebuild' computes it and the query's table again. ksqlDB's dialect keeps the rows, as ksqlDB does.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
@@ -31,7 +32,7 @@ from streamlog.sql.persistent.edits.results import (
     row_clauses,
 )
 from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.sql.persistent.planner import query_of, sources_of
+from streamlog.sql.persistent.planner import query_of
 from streamlog.streams.for_sql.deployment import (
     ACCEPT,
     REBUILD,
@@ -125,30 +126,27 @@ class Replacement:
         self.changes_rows = self.is_edited
         conflicts = [*self._column_conflicts(), *self._state_conflicts(), *self._compare_results()]
         conflicts = self._semantics_conflicts() + conflicts
+        self._is_implied = self._decision.on_change is None
+        if self._is_implied:
+            self._decision = self._decision._replace(on_change=self._implied_decision(conflicts))
         self.rebuilds = self._should_rebuild(conflicts)
         is_outdated = self.changes_rows or before.has_earlier_rows
         self.keeps_earlier_rows = after.declared.kind == "TABLE" and is_outdated and not self.rebuilds
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
 
-    @property
-    def needs_warning(self) -> bool:
-        """Whether earlier rows remain after an edit, or although a rebuild was requested."""
-        return self.keeps_earlier_rows and (self.changes_rows or self._decision.on_change == REBUILD)
-
-    def accepts_earlier_rows(self) -> bool:
-        """Return whether a SELECT need not warn of earlier rows. Call this after `apply` has stopped the old query."""
-        if self._decision.on_change == ACCEPT:
-            return True
-        if self._before.accepts_earlier_rows and not self.changes_rows:
-            return True
-        return not any(
-            part.high_watermark for part in self._context.cluster.topic(self._before.declared.topic)
-        )
+    def _implied_decision(self, conflicts: list[Finding]) -> str | None:
+        """Return the value of `on_change` for a statement that lacks it."""
+        changes_table = self._after.declared.kind == "TABLE" and (self.changes_rows or conflicts)
+        if not changes_table and not any(note.endswith("starts empty") for note in self.notes):
+            return None
+        if not self._context.planner.is_ksqldb(self._after):
+            return REBUILD
+        # ksqlDB rejects other groups, whose keys would be mixed with the old ones.
+        old, new = (fingerprint(query_of(entry).group_by) for entry in (self._before, self._after))
+        return ACCEPT if old == new else None
 
     def _should_rebuild(self, conflicts: list[Finding]) -> bool:
-        if self._decision.on_change is None:
-            return self.changes_rows and not conflicts and self._is_repeatable_view()
         if self._decision.on_change != REBUILD:
             return False
         if conflicts or self.changes_rows:
@@ -158,20 +156,16 @@ class Replacement:
             return obstacle is None or (self._decision.allow_loss and obstacle.topic is not None)
         return self.is_edited and self._new.obstacle() is None
 
-    def _is_repeatable_view(self) -> bool:
-        """Return whether the result depends only on the current rows of tables, so that a rebuild loses nothing."""
-        query = query_of(self._after)
-        planner = self._context.planner
-        sources = sources_of(query)
-        reads_views = all(planner.feeding([source.name]) for source in sources)
-        return (
-            (isinstance(self._queries[1], NestedQuery) or reads_views)
-            and self._new.owns_table
-            and all(planner.is_table(self._after, source) for source in sources)
-            and is_deterministic(query)
-            and all(finding.name in self._reloaded for finding in self._new.refusals())
-            and self._new.obstacle() is None
-        )
+    def _reason_to_ask(self) -> str | None:
+        """Return the reason why a rebuild needs the option `on_change`, if there is one."""
+        inputs = map(self._context.cluster.topic, self._old.program.topology.inputs)
+        if not self._is_implied or not any(part.high_watermark for topic in inputs for part in topic):
+            return None
+        if self._after.declared.kind == "TABLE" and not self._new.owns_table:
+            return "A rebuild cannot correct its rows, because an INSERT query fills the table too"
+        if not is_deterministic(query_of(self._after)):
+            return "It is not rebuilt by default, because a volatile or user-defined function would be called again"
+        return None
 
     def apply(self) -> bool:
         """Stop the old query, and prepare its state for the new one. Return whether anything was computed again."""
@@ -195,6 +189,10 @@ class Replacement:
                 rebuild(self._new.program, self._reloaded, is_alone=True)
             if self._decision.on_change == ACCEPT:
                 self._new.accept(Kind.CHANGED, Kind.RENAMED, Kind.STALE)
+                if self._is_implied:
+                    message = "it keeps the results of its earlier query"
+                    remedy = f"To compute them again, run REBUILD {self._after.name}"
+                    pitfalls.warn("ksqldb-dialect", program.subject, message, count=0, remedy=remedy)
         return False
 
     def _fail(self, message: str) -> NoReturn:
@@ -383,9 +381,11 @@ class Replacement:
         obstacle = self._new.obstacle()
         can_rebuild = all(REBUILD in conflict.remedies for conflict in conflicts)
         can_rebuild = can_rebuild and (obstacle is None or obstacle.topic is not None)
-        if self.rebuilds and can_rebuild and (obstacle is None or self._decision.allow_loss):
+        reason = self._reason_to_ask() if self.rebuilds else None
+        if self.rebuilds and can_rebuild and not reason and (obstacle is None or self._decision.allow_loss):
             return
-        sentences = [problem] if conflicts else []
+        sentences = [problem if conflicts else "the existing results were computed by another query"]
+        sentences += filter(None, [reason])
         if can_accept:
             sentences.append(
                 f"To keep the state and apply the change to later records, add WITH ({ON_CHANGE}='accept')"

@@ -33,7 +33,6 @@ from streamlog.sql.persistent.planner import (
     parsed_query,
     query_of,
 )
-from streamlog.sql.persistent.workers import earlier_rows
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.persistent.workers.view_versions import check_view_versions
@@ -117,7 +116,6 @@ class CatchUp:
         """
         done: set[str] = set()
         for entry in entries:
-            earlier_rows.warn_in_select(entry)
             if entry.is_paused:
                 self._check_paused(entry)
                 continue
@@ -321,7 +319,8 @@ class _Wait:
         if worker.wait_until_idle() and worker.owns_all:
             self.owner = worker
             return True
-        return worker.is_running and self._is_processed()
+        # A worker without an engine may still refuse to run, or be filling its table's topic again.
+        return worker.is_running and worker.app.program.run.engine is not None and self._is_processed()
 
     def _run_here(self, previous: QueryWorker | None) -> bool:
         """Start the query in this process, and return whether the records are processed."""

@@ -75,6 +75,9 @@ class QueryHooks(Hooks):
     def __init__(self, context: Context, name: str) -> None:
         super().__init__()
         self.name, self._chains = name, context.chains
+        entry = context.catalogue.find(name)
+        if entry is not None and entry.create is not None and entry.declared.kind == "TABLE":
+            self.table_output = entry.declared.topic
 
     def links(self) -> Links:
         return self._chains.links(self.name)

@@ -14,7 +14,10 @@ SETUP = """
     CREATE TABLE IF NOT EXISTS users (id INT PRIMARY KEY, name STRING, tier STRING) WITH (partitions=2);
 """
 BY_CITY = "SELECT city, {} FROM orders {} GROUP BY city"
-JOINED = "SELECT u.name, {} FROM orders o JOIN users u ON o.id = u.id GROUP BY u.name"
+JOINED = (
+    "SELECT u.name, {} "
+    "FROM orders o JOIN users FOR SYSTEM_TIME AS OF o.rowtime AS u ON o.id = u.id GROUP BY u.name"
+)
 
 
 @pytest.fixture
@@ -48,11 +51,13 @@ def started(cluster, query, options=""):
 @pytest.mark.parametrize("options", ["", "semantics='standard'"])
 def test_aggregates_can_be_added_reordered_and_removed(cluster, options):
     started(cluster, BY_CITY.format("COUNT(*) n", ""), options)
-    done = replace(cluster, BY_CITY.format("SUM(x) s, COUNT(DISTINCT id) d, COUNT(*) n", ""))
+    done = replace(
+        cluster, BY_CITY.format("SUM(x) s, COUNT(DISTINCT id) d, COUNT(*) n", ""), "on_change='accept'"
+    )
     assert re.search(r"sum_\(.*x\) is new, and starts empty", done.message)
     order(cluster)
     assert rows(cluster, "SELECT city, n, s, d FROM r") == [("a", 4, 6, 2), ("b", 2, 2, 1)]
-    started(cluster, BY_CITY.format("COUNT(DISTINCT id) d, COUNT(*) n", ""))
+    started(cluster, BY_CITY.format("COUNT(DISTINCT id) d, COUNT(*) n", ""), "on_change='accept'")
     assert rows(cluster, "SELECT * FROM r") == [("a", 2, 6), ("b", 1, 3)]
 
 
@@ -61,7 +66,7 @@ def test_another_column_of_a_looked_up_table_keeps_the_aggregates_after_it(clust
     cluster.sql("PAUSE r")
     for partition in cluster.topic("orders"):
         partition.delete_records(partition.high_watermark)
-    started(cluster, JOINED.format("COUNT(*) n, MAX(u.tier) tier, SUM(o.x) s"))
+    started(cluster, JOINED.format("COUNT(*) n, MAX(u.tier) tier, SUM(o.x) s"), "on_change='accept'")
     assert rows(cluster, "SELECT * FROM r") == [("ann", 4, "gold", 3), ("bob", 2, "tin", 5)]
 
 
@@ -109,14 +114,10 @@ EDITS = [
     ("before", "after", "accepted"),
     [*EDITS, *(pytest.param(old, new, None, marks=pytest.mark.long) for old, new, kept in EDITS if kept)],
 )
-def test_each_offered_remedy_works(cluster, before, after, accepted):
+def test_incompatible_state_is_rebuilt_unless_it_is_accepted(cluster, before, after, accepted):
     started(cluster, before)
-    with pytest.raises(SqlError, match="state is incompatible") as refusal:
-        replace(cluster, after)
-    offered = re.findall(r"add WITH \((.*?)\)", str(refusal.value))
-    assert len(offered) == 1 + any(edit[:2] == (before, after) and bool(edit[2]) for edit in EDITS)
     for _ in range(2):  # as in a script that runs at every start
-        replace(cluster, after, offered[0 if accepted else -1])
+        replace(cluster, after, "on_change='accept'" if accepted else "")
     order(cluster)
     columns = ", ".join(cluster.sql(after).columns)
     expected = accepted or rows(cluster, after)
@@ -194,9 +195,6 @@ def test_a_setup_script_runs_at_every_start(tmp_path, caplog):
             assert sorted(states) == ["paused", "running", "running", "running"]
             order(cluster)
             assert rows(cluster, "SELECT COUNT(*) FROM big") == [(3 * start,)] and not caplog.messages
-    with streamlog.open(tmp_path, sync="off") as cluster:
-        cluster.sql("INSERT INTO big SELECT * FROM orders WHERE x = 1")
-    assert caplog.messages[0].endswith("[insert-query-repeated]")
 
 
 WINDOWED = "SELECT city, {} FROM orders WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD {} MINUTES) GROUP BY city"
@@ -208,14 +206,6 @@ def test_renamed_and_reordered_columns_keep_their_values_without_a_warning(clust
         replace(cluster, WINDOWED.format(f"COUNT(*) n, SUM(x) {name}", 2))
         assert rows(cluster, f"SELECT city, {name}, n FROM r") == [("a", 6, 2), ("b", 2, 1)]
     assert not caplog.messages
-    replace(cluster, WINDOWED.format("COUNT(*) n, SUM(x) + 1 s", 2))
-    assert "Run REBUILD r " in caplog.text
-
-
-def test_renaming_a_column_of_final_results_needs_a_decision(cluster):
-    replace(cluster, WINDOWED.format("SUM(x) s", 1) + " EMIT FINAL")
-    with pytest.raises(SqlError, match=r"total would be NULL.*on_change='rebuild'"):
-        replace(cluster, WINDOWED.format("SUM(x) total", 1) + " EMIT FINAL")
 
 
 @pytest.mark.parametrize("options", ["on_change='rebuild'", "on_change='rebuild', allow_loss=true"])
