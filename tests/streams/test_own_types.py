@@ -193,3 +193,21 @@ def test_decimal_of_a_json_schema_is_a_number(cluster, double):
     run(cluster, "fees", build)
     assert seen == [Decimal("3.00")]
     assert cluster.sql("SELECT amount FROM raised")[0][0] == Decimal("2.50")
+
+
+def test_table_is_not_restored_without_a_row(cluster):
+    cluster.create_topic("stock", partitions=2)
+
+    def write(key, value):
+        with cluster.producer(value_serializer="json") as producer:
+            producer.send("stock", value, key=key, partition=1)
+
+    def rows(value, **options):
+        app = run(cluster, "stock", lambda app: app.table("stock", key="str", value=value), **options)
+        return dict(app.store("stock").items())
+
+    write(b"a", 5), write(b"b", 6), write(b"b", [7])
+    assert rows("json") == {"a": 5, "b": [7]}
+    with pytest.raises(StreamProcessingError, match=r"record 0 of stock.1 .* on_error='skip'"):
+        rows(list[int])
+    assert rows(list[int], on_error="skip") == {"b": [7]}

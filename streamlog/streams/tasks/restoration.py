@@ -7,14 +7,15 @@ from collections.abc import Callable, Mapping
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
 from streamlog.client.consuming.consumer import Consumer, keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.client.services.internals import runtime_of
 from streamlog.columns import FIELDS
+from streamlog.errors import StreamProcessingError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
@@ -89,7 +90,7 @@ def _read_log(
     """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
     place = fold.place
     fold.wall_ms, fold.ahead_ms = runtime_of(cluster).clock.wall_ms(), program.ahead_ms
-    undecodable = list[Exception]()
+    undecodable: dict[bytes | None, tuple[int, Exception]] = {}
     with keep_resent_copies(cluster.consumer(stop_at_end=True)) as reader:
         first = reader.beginning_offsets([place])[place]
         end = reader.end_offsets([place])[place] if until is None else until
@@ -108,7 +109,10 @@ def _read_log(
                 if until is None:
                     fold.restore(columns)
                 else:
-                    take_rows(program.name, fold.store, columns, lambda _, error: undecodable.append(error))
+                    errors: dict[int, Exception] = {}
+                    take_rows(program.name, fold.store, columns, errors.__setitem__)
+                    if errors or undecodable:
+                        _keep_latest(undecodable, columns, errors)
                 fold.grown += len(columns)
                 for offset, timestamp in zip(columns.offsets, columns.timestamps or [], strict=True):
                     if timestamp > fold.time_ms:
@@ -116,12 +120,35 @@ def _read_log(
             fold.next_offset = reader.position(place)
         fold.next_offset = max(fold.next_offset, end)
     if undecodable:
-        message = (
-            f"it loads table {fold.spec.name!r} without {plural(len(undecodable), 'record')} of {place} that "
-            f"cannot be decoded. The first error: {undecodable[0]}"
-        )
-        # Each restoration finds the same records again, so they have no total.
-        pitfalls.warn("table-rows-undecodable", f"{program.subject}, partition {place}", message, count=0)
+        _apply_error_policy(program, fold, list(undecodable.values()))
+
+
+def _keep_latest(
+    undecodable: dict[bytes | None, tuple[int, Exception]], columns: Columns, errors: dict[int, Exception]
+) -> None:
+    """Update the offset and error of each key whose latest record cannot be decoded."""
+    for key, offset in zip(columns.keys or (), columns.offsets, strict=True):
+        if offset in errors:
+            undecodable[key] = offset, errors[offset]
+        else:
+            undecodable.pop(key, None)
+
+
+def _apply_error_policy(program: Program, fold: LoggedStore, failures: list[tuple[int, Exception]]) -> None:
+    """Raise for the rows that a table would lack, unless the policy skips them. They get no second dead letter."""
+    (offset, error), place, options = failures[0], fold.place, program.options
+    step = f"the restoration of table {fold.spec.name!r}"
+    problem = f"record {offset} of {place} failed in {step}: {type(error).__name__}: {error}"
+    if options.on_error == "raise" and options.dead_letters is None and program.hooks.kind == "application":
+        raise StreamProcessingError(
+            f"{problem}; read it with a format that fits, or set on_error='skip' to load the table without it",
+            topic=place.topic,
+            partition=place.partition,
+            offset=offset,
+            step=step,
+        ) from error
+    skipped = plural(len(failures), "record")
+    Logger("streamlog.streams").log(WARNING, "%s: skipped %s; %s", program.subject, skipped, problem)
 
 
 def await_end(cluster: Cluster, place: TopicPartition) -> None:
