@@ -110,7 +110,7 @@ def test_final_result_waits_a_day_only_outside_the_ksqldb_dialect(cluster, optio
     send(cluster, "scans", [(key, {"n": 1}, START + hour * HOUR) for hour in (0, 1) for key in KEYS])
     cluster.sql(f"CREATE STREAM scans (id STRING KEY, n INT) {options}")
     select = "SELECT id, COUNT(*) AS n FROM scans WINDOW TUMBLING (SIZE 1 HOUR) GROUP BY id EMIT FINAL"
-    ((reply,),) = cluster.sql(f"CREATE TABLE hours AS {select}")
+    reply = cluster.sql(f"CREATE TABLE hours AS {select}").message
     assert len(list(cluster.sql("SELECT * FROM hours"))) == len(KEYS) * is_emitted
     assert ("one day" in reply) != is_emitted
     assert ("8 open windows" in warned().get("results-held-back", "")) != is_emitted

@@ -32,6 +32,7 @@ from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, spli
 from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
 from streamlog.sql.persistent.catalogue.stored_traits import result_traits
+from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
@@ -264,12 +265,24 @@ def _start(
     context.workers.start([entry])
     if made.kind == "TABLE" and (lookups := context.planner.lookups(entry)):
         sentences.append(f"It looks up {', '.join(sorted(lookups))} once for each record")
+    if _waits_a_day(context, entry, made.query):
+        sentences.append(
+            "It holds results back for one day of event time. To shorten that, set a GRACE PERIOD"
+        )
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         sentences.append(
             "Its join keeps rows indefinitely. To limit that, add a time range to a join of two streams, or FOR "
             "SYSTEM_TIME AS OF to a table. With RETENTION, rows that have not changed for that long stop matching"
         )
     return done(". ".join(sentences))
+
+
+def _waits_a_day(context: Context, entry: CatalogueEntry, query: syntax.Query) -> bool:
+    """Return whether a query has final results or unmatched records that wait for the default grace period."""
+    if query.emit != "FINAL" and not any(isinstance(part, syntax.Join) for part in parts_of(query)):
+        return False
+    nodes = context.planner.application(entry).program.topology.nodes
+    return any(node.delay_ms >= GRACE_MS and not node.has_grace for node in nodes)
 
 
 def warn_if_different(entry: CatalogueEntry, query: str, remedy: str | None = None) -> None:

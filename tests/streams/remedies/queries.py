@@ -288,7 +288,7 @@ def function_fails(shop, way):
 def query_with_an_idle_partition(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
     start(shop, f"CREATE TABLE totals {HOURS} EMIT FINAL")
-    shop.sql(quoted(shop.warning("idle-partition-holds-results"), r"RESUME .*?\)"))
+    shop.sql(quoted(shop.warning("results-held-back"), r"RESUME .*?\)"))
     check_hours(shop)
 
 
@@ -296,7 +296,7 @@ def query_with_an_idle_partition(shop):
 def query_awaits_an_idle_partition(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
     start(shop, f"CREATE TABLE totals {HOURS} EMIT FINAL")
-    resume = quoted(shop.warning("idle-partition-holds-results"), r"RESUME .*?\)")
+    resume = quoted(shop.warning("results-held-back"), r"RESUME .*?\)")
     shop.sql(resume.replace("true", "false")), warned(), shop.sql("SELECT * FROM totals")
     shop.sales.append(("d", {"n": 1000}, START + HOUR))
     send(shop.cluster, "sales", [shop.sales[-1], ("d", {"n": 1}, START + DAY)])
@@ -308,13 +308,13 @@ def query_awaits_an_idle_partition(shop):
 def push_query_with_an_idle_partition(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
     list(shop.sql(f"CREATE {SALES}; {HOURS.removeprefix('AS')} EMIT FINAL LIMIT 6"))
-    message = shop.warning("idle-partition-holds-results")
+    message = shop.warning("results-held-back")
     assert "set it to false" not in message
     shop.sql(f"CREATE TABLE totals {quoted(message, 'persistent query (WITH .*?[)])')} {HOURS} EMIT FINAL")
     check_hours(shop)
 
 
-@follows("[results-wait-for-grace]")
+@follows("[results-held-back]")
 def query_with_the_default_grace(shop):
     create = f"CREATE OR REPLACE TABLE totals {HOURS} EMIT FINAL"
     start(shop, create.replace(", GRACE PERIOD 0 SECONDS", "")), shop.sql(create)
