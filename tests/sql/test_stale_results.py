@@ -7,7 +7,6 @@ import pytest
 from streamlog import pitfalls
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.errors import SqlError
-from streamlog.streams.steps.joins.as_of import SAMPLED_LOOKUPS
 from tests.sql.typed_records import memory_cluster
 from tests.streams.scenes import HOUR, START, warned
 
@@ -40,36 +39,6 @@ def column(cluster, statement):
     rows = cluster.sql(statement)
     _ = rows.warnings
     return sorted(row[0] for row in rows)
-
-
-@pytest.mark.parametrize("restart", ["", "PAUSE bill; RESUME bill;"])
-@pytest.mark.parametrize(
-    ("clause", "tariffs", "cost", "warns"),
-    [
-        (AS_OF, [(1, 0), (2, 4)], 20, True),
-        ("", [(1, 0), (2, 4)], 20, True),
-        ("FOR SYSTEM_TIME AS OF PROCTIME() AS", [(1, 0), (2, 4)], 20, False),
-        (AS_OF, [(1, 0), (2, 2.01)], 20, False),
-        (AS_OF, [(1, 0), (1, 4)], 10, False),
-        (AS_OF, [(1, 4)], 10, False),
-    ],
-)
-def test_late_record_finds_a_newer_row(cluster, clause, tariffs, cost, warns, restart):
-    write(cluster, "tariffs", *tariffs)
-    cluster.sql(f"CREATE STREAM bill AS {COST.format(clause)}; SELECT * FROM bill; {restart}")
-    write(cluster, "charges", (10, 2))
-    assert column(cluster, "SELECT cost FROM bill") == [cost]
-    assert list(warned()) == ["rows-newer-than-events"] * warns
-
-
-def test_backlog_is_joined_in_time_order_and_rebuild_corrects_a_late_record(cluster):
-    write(cluster, "tariffs", (1, 0), (2, 4)), write(cluster, "charges", (10, 1))
-    join = f"charges e JOIN tariffs {AS_OF} t ON e.key = t.key"
-    cluster.sql(f"CREATE TABLE bill AS SELECT e.key, SUM(e.n * t.n) AS cost FROM {join} GROUP BY e.key")
-    assert column(cluster, "SELECT cost FROM bill") == [10] and not warned()
-    write(cluster, "charges", (20, 2))
-    assert column(cluster, "SELECT cost FROM bill") == [50] and warned()
-    assert column(cluster, "REBUILD bill; SELECT cost FROM bill") == [30] and not warned()
 
 
 @pytest.mark.parametrize("change", ["delete", "compacted update"])
@@ -152,33 +121,3 @@ def test_select_warns_if_a_paused_query_has_input(cluster, where):
     for _ in range(2):
         assert "query sums is paused" in str(*cluster.sql(select).warnings)
     assert not cluster.sql(f"RESUME sums; {select}").warnings
-
-
-@pytest.mark.parametrize(
-    ("join", "matches", "total", "warns"),
-    [
-        ("JOIN tariffs", 20, 20, True),
-        ("JOIN tariffs", 2 * SAMPLED_LOOKUPS + 2, 2 * SAMPLED_LOOKUPS + 2, True),
-        ("JOIN tariffs", 2, 2, False),  # probably a filter
-        ("LEFT JOIN tariffs", 20, 120, False),
-        ("JOIN (SELECT * FROM tariffs)", 20, 120, False),
-    ],
-)
-def test_row_that_arrives_after_its_record_was_dropped(cluster, join, matches, total, warns):
-    charges, tariffs = write(cluster, "charges"), write(cluster, "tariffs")
-    for key in "ad":  # one in each partition
-        tariffs.write(Amount(1), key=key, timestamp=START)
-    with cluster.producer() as producer:
-        for key in "ad" * (matches // 2):
-            producer.send(charges, Amount(1), key=key, timestamp=START + 1)
-    query = f"SELECT e.key, {{}} AS n FROM charges e {join} t ON e.key = t.key"
-    if "SELECT" in join:
-        cluster.sql(f"CREATE TABLE bill AS {query.format('SUM(e.n)')} GROUP BY e.key")
-    else:
-        cluster.sql(f"CREATE STREAM bill AS {query.format('e.n')}")
-    assert sum(column(cluster, "SELECT n FROM bill")) == matches
-    charges.write(Amount(100), key="new", timestamp=START + 2)
-    assert column(cluster, "SELECT n FROM bill") and not warned()
-    tariffs.write(Amount(1), key="new", timestamp=START + 3)
-    assert sum(column(cluster, "SELECT n FROM bill")) == total
-    assert list(warned()) == ["rows-newer-than-events"] * warns

@@ -14,6 +14,9 @@ KEY_TYPES = {
     UUID: lambda number: UUID(int=number),
     Decimal: lambda number: Decimal(f"{number}.50"),
 }
+LATEST = "FOR SYSTEM_TIME AS OF PROCTIME() AS"
+GONE = "gone"
+"""The result of a pickup that has failed."""
 AS_OF = "FOR SYSTEM_TIME AS OF p.rowtime AS"
 
 
@@ -60,15 +63,19 @@ class Pricing:
         """Return the price of each pickup at its time."""
         prices = []
         for farm, hour in self.events:
-            earlier = [cents for other, since, cents in self.versions if other == farm and since <= hour]
+            versions = sorted(self.versions, key=lambda version: version[1])
+            earlier = [cents for other, since, cents in versions if other == farm and since <= hour]
             prices.append(earlier[-1] if earlier else None)
         return prices
 
-    def run(self, route, versioned=False):
+    def run(self, route, versioned=None):
         """Run a left join to the end of its input and stop it. Return the price that each pickup has got."""
         if route.startswith("sql"):
-            return self.query(AS_OF if versioned else "", "standard" if route == "sql_nested" else None)
-        app = Streams(self.cluster, "paid", **{"store": "disk"} if route == "disk" else {})
+            source = "(SELECT key, id, rowtime FROM pickups)" if route == "sql_nested" else "pickups"
+            return self.query({None: "", True: AS_OF, False: LATEST}[versioned], source=source)
+        app = Streams(
+            self.cluster, "paid", on_error=self._skip, **{"store": "disk"} if route == "disk" else {}
+        )
         pickups = app.stream(self.pickups)
         if route == "global":
             prices = app.global_table(self.prices)
@@ -81,13 +88,26 @@ class Pricing:
         paid = self.cluster.declare_topic("paid", value="json", partitions=2)
         pickups.left_join(prices, lambda pickup, price: [pickup.id, price and price.cents]).to(paid)
         app.run(stop_at_end=True)
-        return [cents for _, cents in sorted(record.value for record in paid.read())]
+        return self._by_pickup(record.value for record in paid.read())
+
+    @staticmethod
+    def _skip(record, error):
+        assert "compaction" in str(error)
+
+    def _by_pickup(self, results):
+        results = list(map(tuple, results))
+        assert len(dict(results)) == len(results)
+        return [
+            cents
+            for _, cents in sorted((dict.fromkeys(range(len(self.events)), GONE) | dict(results)).items())
+        ]
 
     def query(self, clause, rules=None, source="pickups", pauses=True):
-        options = f"WITH (semantics='{rules}')" if rules else ""
+        options = "WITH (on_error='skip'" + (f", semantics='{rules}')" if rules else ")")
         self.cluster.sql(f"""CREATE STREAM IF NOT EXISTS paid {options} AS
             SELECT p.id, r.cents FROM {source} p LEFT JOIN prices {clause} r ON p.key = r.key; RESUME ALL""")
-        prices = [row.cents for row in self.cluster.sql("SELECT cents FROM paid ORDER BY id")]
+        rows = self.cluster.sql("SELECT id, cents FROM paid")
+        prices, _ = self._by_pickup(rows), rows.warnings
         if pauses:
             self.cluster.sql("PAUSE paid")
         return prices

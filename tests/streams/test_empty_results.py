@@ -5,16 +5,12 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import MutableMapping
-from unittest import mock
 
 import pytest
 
 from streamlog import Streams, col, max_, max_by, min_by, pitfalls, session, sum_, tumbling
 from streamlog.files.column_types import HEADER
-from streamlog.streams.running.main_loop import opened
-from streamlog.streams.steps.joins.lookup_context import LookupContext
 from streamlog.testing import TopologyDriver
-from tests.streams.pricing import Pricing
 
 HOUR = 3_600_000
 
@@ -50,24 +46,6 @@ def test_imported_events_of_today_find_rows_that_were_loaded_before(cluster):
     start = int(time.time() * 1000) - HOUR
     send(cluster, "orders", [{"id": n, "customer": n % 4, "time": start + n} for n in range(20)], "id")
     assert (enriched(cluster, timestamp=col.time), warned()) == (20, [])
-
-
-@pytest.mark.parametrize(
-    ("first_id", "row_ms", "expected"),
-    [(0, 2_000, (0, ["rows-newer-than-events"])), (0, 500, (3, [])), (10, 2_000, (0, []))],
-)
-def test_rows_that_are_newer_than_their_lookups_are_reported(cluster, first_id, row_ms, expected):
-    send(cluster, "customers", [{"id": first_id + n} for n in range(3)], "id", timestamp=row_ms)
-    send(cluster, "orders", [{"customer": n} for n in range(3)], timestamp=1_000)
-    assert (enriched(cluster), warned()) == expected
-
-
-@pytest.mark.parametrize(("late_id", "expected"), [(0, ["rows-newer-than-events"]), (99, [])])
-def test_one_newer_row_is_reported_if_many_records_miss_it(cluster, late_id, expected):
-    send(cluster, "customers", [{"id": n} for n in range(1, 20)], "id", timestamp=500)
-    send(cluster, "customers", [{"id": late_id}], "id", timestamp=2_000)
-    send(cluster, "orders", [{"customer": n % 20} for n in range(500)], timestamp=1_000)
-    assert (enriched(cluster), warned()) == (475, expected)
 
 
 @pytest.mark.parametrize(
@@ -291,45 +269,3 @@ def test_state_is_a_mutable_mapping():
         for _ in range(3):
             driver.send("in", b"", key="k")
             assert driver.read("out") == [("k", {"results": use(model)})]
-
-
-@pytest.mark.parametrize("route", ["python", "derived", "sql"])
-@pytest.mark.parametrize("has_run", [False, True])
-@pytest.mark.parametrize("was_deleted", [False, True])
-def test_row_that_was_deleted_and_came_back_is_not_reported(cluster, route, has_run, was_deleted):
-    pricing = Pricing(cluster)
-    if was_deleted:
-        pricing.price_all(0, 40)
-        pricing.price_all(1, None)
-    if has_run:
-        pricing.run(route)
-    for farm in range(8):
-        pricing.pickup(farm, 2)
-    pricing.price_all(3, 50)
-    assert pricing.run(route) == [None] * 8
-    assert warned() == ["rows-newer-than-events"] * (not was_deleted)
-
-
-def test_table_is_searched_for_deletions_only_until_early_lookups_are_reported(cluster):
-    pricing = Pricing(cluster)
-    pricing.price_all(0, 40)
-    for number in range(200):
-        pricing.pickup(number % 8, 1)
-    app = Streams(cluster, "paid")
-    app.stream(pricing.pickups).join(app.table(pricing.prices), lambda pickup, price: price).to("paid")
-
-    def run_until_idle():
-        while engine.step() or any(cluster.consumer_group("paid").lag().values()):
-            pass
-        engine.step()
-
-    search = mock.patch.object(
-        LookupContext, "first_deletions", autospec=True, side_effect=LookupContext.first_deletions
-    )
-    with search as searched, opened(app.program) as engine:
-        for farm in 10, 11, 12:
-            pricing.pickup(farm, farm)
-            run_until_idle()
-            pricing.price(farm, farm + 0.5, 50)
-            run_until_idle()
-    assert (warned(), searched.call_count) == (["rows-newer-than-events"], 1)

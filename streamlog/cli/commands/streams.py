@@ -134,7 +134,9 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
             stores = sorted(
                 topic[len(name) + 1 : -len("-changelog")]
                 for topic in topics
-                if topic.startswith(f"{name}-") and topic.endswith("-changelog")
+                if topic.startswith(f"{name}-")
+                and topic.endswith("-changelog")
+                and not topic.startswith(f"{name}-versions.")
             )
             if not stores and f"{name}-stores" not in topics and name not in errors:
                 continue

@@ -49,12 +49,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Allow the registry's user to register the application's subject.",
     ),
     Pitfall(
-        "join-sees-later-rows",
-        "Records return through a repartition topic to the task that read them, so a table that they join can "
-        "already have later rows.",
-        "Write the records to a topic with `to(...)`, and join them in another application.",
-    ),
-    Pitfall(
         "table-topic-expires",
         "A table's topic deletes records by age, so their rows are missing after a restart.",
         'Keep the latest record of each key with `alter_config(cleanup_policy="compact")`.',
@@ -70,13 +64,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A join, an aggregation or `to_table` drops records, because they have no keys.",
         'Choose a key first, as in `rekey(col.id)`. Give an optional field a default, as in `col.get("id", "none")`, '
         "or drop those records on purpose with `filter(~col.id.is_null())`.",
-    ),
-    Pitfall(
-        "rows-newer-than-events",
-        "A join finds no row or a later one, because the table's rows are newer than the record, or compaction has "
-        "removed the row of its time.",
-        "Write the rows first, or with the timestamps from which they apply. To match the latest rows, join a "
-        "`global_table`, or in SQL create a table that joins `(SELECT * FROM name)`.",
     ),
     Pitfall(
         "event-time-in-seconds",
@@ -128,13 +115,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "upstream-query-stalled",
-        "A query keeps its windows open for another query that writes its input and no longer advances.",
+        "The windows or lookups of a query wait for another query that writes its input and no longer advances.",
         "Run that query and those that it reads from, give it newer records, or TERMINATE it.",
-    ),
-    Pitfall(
-        "table-query-stalled",
-        "A join stops waiting for a query that computes its table and no longer advances, so it can miss rows.",
-        "Run or RESUME that query, and PAUSE the join until then.",
     ),
     Pitfall(
         "internal-topic-under-replicated",

@@ -8,12 +8,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: Final = (
     Pitfall(
-        "versions-not-kept",
-        "A join looks up a table with `versioned=True`, but compaction may remove its earlier rows at any time.",
-        'Call `alter_config(min_compaction_lag_ms="30d")` on the table, with the age of the oldest records to be '
-        "joined. If no record is late, set it to 0.",
-    ),
-    Pitfall(
         "hold-stalled",
         "A group, queue or lookup join that has made no progress for a week keeps compaction from removing a "
         "table's replaced rows.",

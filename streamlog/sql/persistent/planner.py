@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -44,8 +44,9 @@ from streamlog.sql.persistent.common.inputs import (
     with_key_checks,
 )
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
-from streamlog.sql.persistent.common.lookups import looked_up
+from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
+from streamlog.sql.persistent.common.view_versions import ends_of_lost_versions
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
@@ -54,6 +55,7 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.deployment import read_committed, read_recorded
 from streamlog.streams.for_sql.programs import Hooks, Streams
+from streamlog.streams.for_sql.steps import LookupRule
 from streamlog.values.calendars import Calendar
 
 if TYPE_CHECKING:
@@ -502,7 +504,22 @@ class Planner:
             side.versions_advice = added_versions_advice(side.source, node, query)
             side.has_values &= not use.options.reads_tombstones
         side.is_followed = side.has_current_rows or (side.is_table and use.options.follows_tables)
+        wants_latest = node.as_of is None and (use.is_ksqldb or use.options.is_earlier)
+        side.lookup_rule = LookupRule(wants_latest, lost_versions=partial(self._lost_versions, node.name))
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
+
+    def _lost_versions(self, view: str) -> set[int]:
+        writers = self.feeding([view])
+        if any(combines_rows(query_of(writer)) for writer in writers):
+            return set()  # `CatchUp` reports the lookups in aggregates
+        with suppress(AuthorizationError, UnknownTopicOrPartitionError):
+            return {
+                until_ms
+                for writer in writers
+                for topic in self.inputs(writer)
+                for until_ms in ends_of_lost_versions(self._cluster, writer.name, topic, self.output(writer))
+            }
+        return set()
 
     def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.

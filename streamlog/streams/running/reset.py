@@ -83,6 +83,7 @@ from streamlog.streams.running.topics import make_computed_outputs
 from streamlog.streams.running.waiting_records import process_waiting, waiting_ends
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.disk_files import delete_unused_files
+from streamlog.streams.tasks.replaced_rows import STORE_PREFIX
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 
 if TYPE_CHECKING:
@@ -526,6 +527,8 @@ def _delete(
     with suppress(GroupIdNotFoundError):
         group.delete()
     there = set(cluster.topics)
+    prefix, suffix = changelog_topic(program.name, STORE_PREFIX + "*").split("*")
+    topics.update(topic for topic in there if topic.startswith(prefix) and topic.endswith(suffix))
     own = (there & topics) - other_owners(cluster, program.name, there & topics).keys()
     for topic in [*sorted(own), stores_topic(program.name)]:
         if topic in there:

@@ -47,6 +47,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
         replaced_ms: The highest time at which a row was replaced or deleted.
         deleted_ms: The highest time at which one was deleted.
         unread_ms: The times between which compaction may have removed rows before the application read them.
+        due_ms: The time to which the next batch advances the store.
     """
 
     table: str = ""
@@ -56,6 +57,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     replaced_ms: int = -1
     deleted_ms: int = -1
     unread_ms: tuple[int, int] = (-1, -1)
+    due_ms: int = -1
 
 
 class _Rows(msgspec.Struct, array_like=True):
@@ -88,7 +90,9 @@ class ReplacedRows(StreamTime):
         super().__init__()
         self.orders_by_time = False
         self.due_ms = -1
-        self._changes: list[ChangelogRecords] = []
+        self._values: Bytes = []
+        """The changelog values of the current batch, without the last summary."""
+        self._is_changed = self._has_added = False
         self._start(Summary())
 
     def __len__(self) -> int:
@@ -118,21 +122,33 @@ class ReplacedRows(StreamTime):
                 if (summary.table, summary.since_ms) != (self.summary.table, self.summary.since_ms):
                     self._start(summary)
                 self.summary = summary
+                self.due_ms = summary.due_ms
                 self.newest_ms = max(self.newest_ms, timestamp)
                 if rows is not None:
                     self._append(timestamp, rows)
 
     def changes(self) -> list[ChangelogRecords]:
         """Return the changelog records of the current batch, once. A task whose batch fails is discarded."""
-        changes, self._changes = self._changes, []
-        return changes
+        values, self._values = self._values, []
+        is_changed, self._is_changed, self._has_added = self._is_changed, False, False
+        if not is_changed:
+            return []
+        values.append(_encode((replace(self.summary, due_ms=self.due_ms), None)))
+        return [ChangelogRecords([_KEY] * len(values), values, max(self.newest_ms, 0))]
+
+    def note_gap(self, until_ms: int) -> None:
+        """Note that compaction has removed unread versions from before a time."""
+        since_ms, known_ms = self.summary.unread_ms
+        if until_ms > known_ms:
+            unread_ms = self.summary.newest_ms if known_ms < 0 else since_ms, until_ms
+            self.summary = replace(self.summary, unread_ms=unread_ms)
+            self._is_changed = True
 
     def add(
         self,
         changes: RowBatch | None,
         time_of: Callable[[Any], int],
         format: Format,
-        unread_ms: tuple[int, int],
         wall_ms: int,
     ) -> None:
         """Expire old rows, and keep those that a batch has replaced. Further calls for the batch do nothing.
@@ -141,24 +157,23 @@ class ReplacedRows(StreamTime):
             changes: The changes of the table, if it has any.
             time_of: Returns the time of a key's row before the batch.
             format: The format in which to keep the values.
-            unread_ms: See `Summary`.
             wall_ms: The wall-clock time, which a wrong clock in a record cannot push the store beyond.
         """
-        if self._changes:
+        if self._has_added:
             return
+        self._has_added = True
         self.now_ms = max(self.now_ms, min(self.due_ms, wall_ms))
         if not (changes or (self._batches and self._batches[0][0] < self.now_ms - KEEP_MS)):
             return
         rows = self._expire()
         before = self.summary
         if changes:
-            self._add_changes(rows, changes, time_of, format, unread_ms)
+            self._add_changes(rows, changes, time_of, format)
         self.newest_ms = max(self.newest_ms, self.now_ms, min(max(rows.until_ms, default=0), wall_ms))
-        values: Bytes = [_encode((self.summary, None))]
+        self._is_changed = True
         if rows.keys:
             self._append(self.newest_ms, rows)
-            values.insert(0, _encode((before, rows)))
-        self._changes = [ChangelogRecords([_KEY] * len(values), values, self.newest_ms)]
+            self._values.append(_encode((before, rows)))
 
     def _add_changes(
         self,
@@ -166,7 +181,6 @@ class ReplacedRows(StreamTime):
         changes: RowBatch,
         time_of: Callable[[Any], int],
         format: Format,
-        unread_ms: tuple[int, int],
     ) -> None:
         summary = self.summary
         olds: list[Any] = []
@@ -197,7 +211,6 @@ class ReplacedRows(StreamTime):
             newest_ms=max(summary.newest_ms, changes.newest_ms),
             replaced_ms=max(summary.replaced_ms, max(rows.until_ms, default=-1)),
             deleted_ms=deleted_ms,
-            unread_ms=unread_ms,
         )
         try:
             rows.values += format.encode(olds) if olds else []

@@ -411,37 +411,6 @@ def rows_of_that_time_compacted(shop):
     shop.check(app, totals(shop.sales))
 
 
-@follows("[rows-newer-than-events]")
-def rows_backdated(shop):
-    open_shops(shop, START + DAY), shop.run(joining())
-    shop.cluster.delete_topic("shops"), open_shops(shop)
-    assert start_over(shop, joining()) == totals(shop.sales)
-
-
-@follows("To join records that were only written late", ways="rebuilt global")
-def late_record_finds_a_newer_row(shop, way):
-    def build(app, sales):
-        prices = (app.table if way == "rebuilt" or not shop.messages else app.global_table)(
-            "prices", key="str", value="json"
-        )
-        summing(app, sales.join(prices, lambda sale, price: {"n": sale["n"] * price}))
-
-    shop.cluster.create_topic("prices", partitions=2, cleanup_policy="compact")
-    send(shop.cluster, "prices", [*((key, 1, START) for key in KEYS), ("a", 2, START + DAY)])
-    shop.run(build)
-    assert not warned()
-    send(shop.cluster, "sales", late := [("a", {"n": 1000}, START + 2 * HOUR)])
-    app = shop.run(build)
-    message = shop.warning("rows-newer-than-events")
-    expected = totals(shop.sales + late)
-    if way == "rebuilt":
-        shop.call(message, r"app\.reset\(.*?\)", app=app, store="totals")
-        shop.check(app, expected)
-    else:
-        assert start_over(shop, build) == expected | {"a": 2 * expected["a"]}
-    assert not warned()
-
-
 @follows("To count the dropped ones, call")
 def record_too_late_for_a_join(shop):
     def joining_payments(grace):
@@ -488,24 +457,6 @@ def other_partitioner_corrected(shop, way):
         app = shop.app(repartitioned)
         rebuild(shop, app, shop.error(app.run, stop_at_end=True))
     shop.check(app, totals(shop.sales + more))
-
-
-@follows("[join-sees-later-rows]")
-def records_return_to_their_task(shop):
-    def build(app, sales):
-        shops = app.table("shops", key="str", value="json")
-        return sales.join(shops, lambda sale, _: sale).rekey(lambda _: "a"), shops
-
-    def second(app, _):
-        joining()(app, app.stream("joined", key="str", value="json"))
-
-    def both(app, sales):
-        joined, shops = build(app, sales)
-        joined.join(shops).to("out")
-
-    open_shops(shop), shop.run(both)
-    shop.run(lambda *given: build(*given)[0].to("joined"), name="first")
-    assert start_over(shop, second) == {"a": sum(totals(shop.sales).values())}
 
 
 @follows("[table-topic-expires]", "To keep the latest record")

@@ -42,7 +42,7 @@ def writer_needs_newer_records(shop, driven):
     assert clicks.written(cluster) == 1140
 
 
-@follows("[table-query-stalled]")
+@follows("[upstream-query-stalled]")
 def table_query_stopped(shop, driven):
     cluster, queries = driven("""
         CREATE STREAM changes (id STRING KEY, price INT) WITH (partitions=2);
@@ -52,12 +52,12 @@ def table_query_stopped(shop, driven):
     """)
     send(cluster, "changes", [(key, {"price": 5}, START) for key in KEYS])
     send(cluster, "sales", [("a", {"n": 1}, START + HOUR)])
-    queries.run("priced"), queries.run("priced", after_ms=writers.TABLE_WAIT_MS), queries._stack.close()
-    cluster.sql("PAUSE priced")
+    queries.run("priced"), queries.run("priced", after_ms=writers.TABLE_STALL_MS), queries._stack.close()
+    assert "lookups wait" in shop.warning("upstream-query-stalled")
     send(cluster, "sales", [(key, {"n": 2}, START + HOUR) for key in KEYS])
     cluster.sql("RESUME prices; SELECT * FROM prices; RESUME priced; SELECT * FROM priced")
-    # The first sale has missed its row, as the warning says.
-    assert sorted(written(cluster, "priced")) == [(key, {"n": 2, "price": 5}) for key in KEYS]
+    sales = [("a", 1), *((key, 2) for key in KEYS)]
+    assert sorted((key, row["n"]) for key, row in written(cluster, "priced") if row["price"] == 5) == sales
 
 
 @follows("[upstream-query-not-visible]")

@@ -6,9 +6,7 @@ import pytest
 
 from streamlog import Streams, col, connectors
 from streamlog.errors import StreamlogError
-from tests.streams.pricing import Pricing
 from tests.streams.remedies.shop import quoted
-from tests.streams.scenes import warned
 from tests.support.backend_kinds import cluster_of_kind
 
 
@@ -66,23 +64,3 @@ def test_reader_that_would_keep_expired_rows_on_kafka_is_rejected(tmp_path, monk
                 run(cluster, sessions, tmp_path)
             monkeypatch.setenv(*quoted(str(raised.value), r"STREAMLOG_\w+=\w+").split("="))
         run(cluster, sessions, tmp_path)
-
-
-@pytest.mark.parametrize("route", ["python", "derived"])
-def test_versioned_table_without_a_lag_is_reported_before_a_loss(cluster, route):
-    pricing = Pricing(cluster)
-    pricing.run(route, versioned=True)
-    advice = quoted(warned()["versions-not-kept"], r"alter_config\(.*?\)")
-    eval(advice, {"alter_config": pricing.prices.alter_config})
-    pricing.price_all(0, 40)
-    pricing.price_all(4, 50)
-    pricing.run(route, versioned=True)
-    cluster.clean()
-    pricing.pickup(0, 2)
-    assert (pricing.run(route, versioned=True), warned()) == ([40], {})
-
-
-@pytest.mark.parametrize(("options", "versioned"), [({"min_compaction_lag_ms": 0}, True), ({}, False)])
-def test_lookup_that_needs_no_versions_is_not_warned(cluster, options, versioned):
-    Pricing(cluster, **options).run("python", versioned)
-    assert not warned()

@@ -39,7 +39,7 @@ from streamlog.sql.persistent.common.uuid_keys import key_respeller
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.for_sql.programs import ALL, Node, SourceNode, plain_name
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
-from streamlog.streams.for_sql.steps import batches
+from streamlog.streams.for_sql.steps import LookupRule, batches
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -90,6 +90,8 @@ class QuerySource(msgspec.Struct):
     """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
     is_followed: bool = False
     """Whether it is a table whose changes update the results of earlier records, unless the join has AS OF."""
+    lookup_rule: LookupRule = LookupRule()
+    """The version of its rows that a stream finds, if the join has no AS OF."""
     key_forms: KeyForms = CURRENT_FORMS
     """The forms of the keys that the query computes. All its sources have the same."""
 

@@ -87,12 +87,13 @@ def joined(
 
 
 def _lookup_rule(step: StepContext, relation: Join, stream: RowFlow, table: Scan | None) -> LookupRule:
+    rule = LookupRule() if table is None else table.side.lookup_rule
     if relation.clause.source.as_of is None:
-        return LookupRule(wants_latest=table is not None and table.side.source.is_ksqldb)
+        return rule
     times = (
         None if relation.time is None else lifetime_of(step, stream, ExpiryTime(relation.time, 0, 0)).until
     )
-    return LookupRule(relation.wants_latest, relation.is_versioned, times)
+    return LookupRule(relation.wants_latest, relation.is_versioned, times, rule.lost_versions)
 
 
 def respell_uuid_keys(relation: Join) -> None:

@@ -25,7 +25,7 @@ from streamlog.sql.persistent.simple.join_plan import JoinOperand, JoinPlan
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.for_sql.programs import Streams, plain_name
 from streamlog.streams.for_sql.rows import KeyNumbers, read_only
-from streamlog.streams.for_sql.steps import LookupRule, join_foreign, join_tables
+from streamlog.streams.for_sql.steps import join_foreign, join_tables
 
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
 
@@ -132,7 +132,7 @@ class JoinedSources:
         else:
             of = getattr(of, word)(other, joiner, **options)
             if right.is_table:
-                of.node.rule = LookupRule(wants_latest=side.source.is_ksqldb)
+                of.node.rule = (self.sides[0] if step.is_swapped else side).lookup_rule
         partitions = (
             (first.is_key and left.partitions)
             or (second.is_key and right.partitions)

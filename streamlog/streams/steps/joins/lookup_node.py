@@ -33,11 +33,13 @@ class LookupRule(NamedTuple):
         wants_latest: Whether a late record finds the latest row instead of the row of its time.
         is_explicit: Whether the query names the time, so that no row applies before its own.
         times: Computes that time from keys and values, if it is not the record's timestamp.
+        lost_versions: For a view, finds the times of the rows that may replace a version which it never wrote.
     """
 
     wants_latest: bool = False
     is_explicit: bool = False
     times: Callable[[list[bytes | None], list[Value]], list[int | None]] | None = None
+    lost_versions: Callable[[], set[int]] | None = None
 
 
 DEFAULT_RULE: Final = LookupRule()

@@ -67,6 +67,12 @@ class TableHistory:
         index = bisect_right(versions, time_ms, key=_timestamp)
         return versions[index - 1] if index else None
 
+    def next_ms(self, key: bytes | None, time_ms: int) -> int | None:
+        """Return the time of a key's first version after a time, if it has one."""
+        versions = self._by_key.get(key, ())
+        index = bisect_right(versions, time_ms, key=_timestamp)
+        return versions[index].timestamp if index < len(versions) else None
+
     def catch_up(self) -> None:
         """Read the records that have been written since the last call.
 

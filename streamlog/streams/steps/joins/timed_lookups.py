@@ -43,27 +43,19 @@ class TimedLookups:
         self._task = task
         self._table = table
         self._old: ReplacedRows | None = None
-        self._unread_ms = (-1, -1)
-        self._looked_up_ms = self._table_ms = -1
-        self._batches = -1
+        context.tasks[task.partition] = task
 
     def on_changes(self, changes: RowBatch | None) -> None:
         """Keep the rows that the current batch replaces. Call this before each call to `corrected`."""
-        context, task, store = self._context, self._task, self._table.store
-        if self._old is None and (spec := self._join.replaced_rows) is not None:
-            self._old = task.folds[spec.name].store
-            self._old.follow(context.table_id(task), store.now_ms, context.orders_by_time)
-            self._unread_ms = self._old.summary.unread_ms
-        if context.gap_read_ms > self._unread_ms[1]:
-            since_ms = self._unread_ms[0] if self._unread_ms[1] >= 0 else store.now_ms
-            self._unread_ms = since_ms, context.gap_read_ms
-        if (old := self._old) is not None:
-            # While records wait, the table can be ahead of them. This batch's records need its rows as they were.
-            if context.batches != self._batches:
-                self._batches = context.batches
-                old.due_ms = max(old.due_ms, self._looked_up_ms, self._table_ms)
-                old.add(changes, store.timestamp_of, self._join.row_format, self._unread_ms, task.wall_ms)
-            self._table_ms = -1 if context.has_waiting_records else old.summary.newest_ms
+        self._old = old = self._context.stores.get(self._task.partition)
+        if old is not None:
+            old.add(changes, self._table.store.timestamp_of, self._join.row_format, self._task.wall_ms)
+            if not self._context.has_waiting_records:  # otherwise the table can be ahead of them
+                old.due_ms = max(old.due_ms, old.summary.newest_ms)
+
+    @property
+    def _unread_ms(self) -> tuple[int, int]:
+        return (-1, self._context.gap_ms) if self._old is None else self._old.summary.unread_ms
 
     def corrected(
         self, rows: RowBatch, found: list[Value], changes: RowBatch | None
@@ -71,15 +63,14 @@ class TimedLookups:
         """Replace the rows that records have found at their positions, and apply the error policy."""
         compute = self._join.rule.times
         times: Sequence[Any] = rows.timestamps if compute is None else compute(rows.keys, rows.shown)
-        before_ms = self._looked_up_ms
-        self._looked_up_ms = max(before_ms, rows.newest_ms)
-        old = self._old
+        if (old := self._old) is not None and self._context.has_waiting_records:
+            old.due_ms = max(old.due_ms, min(rows.timestamps))
         newest_ms = max(self._unread_ms[1], -1 if old is None else old.summary.newest_ms)
         if compute is None and min(times) >= newest_ms and not (old is not None and old.newer_ms):
             return rows, found
         missing = self._correct(rows, times, found, changes)
         if missing and old is not None:
-            self._look_as_of_writing(rows, times, found, changes, missing, before_ms)
+            self._look_as_of_writing(rows, times, found, changes, missing)
         if not any(value is GONE for value in found):
             return rows, found
         for position, time_ms, value in zip(rows.order, times, found, strict=True):
@@ -111,12 +102,15 @@ class TimedLookups:
                 found[index] = None
                 continue
             is_unread = since_ms <= time_ms < until_ms
+            if is_unread and self._context.is_missing_in_view(key, time_ms):
+                found[index] = GONE
+                continue
             if 0 <= row_ms <= time_ms and key not in newer_ms and (row_ms > since_ms or not is_unread):
                 continue
             from_ms, value = self._row_at(key, time_ms, row_ms, found[index])
             if value is NO_ROW:
                 is_lost = time_ms < lost.deleted_ms or 0 <= from_ms <= lost.replaced_ms
-                needs_topic = is_unread or (is_lost and time_ms >= first_ms)
+                needs_topic = (is_unread and from_ms <= until_ms) or (is_lost and time_ms >= first_ms)
             else:
                 needs_topic = value is GONE or (is_unread and from_ms <= since_ms)
             if needs_topic:
@@ -155,14 +149,13 @@ class TimedLookups:
         found: list[Value],
         changes: RowBatch | None,
         missing: list[int],
-        before_ms: int,
     ) -> None:
         """Correct the rows of the records that precede their key's first row."""
         keys, order = [rows.keys[index] for index in missing], [rows.order[index] for index in missing]
         row_times = self._table.timestamps(keys, order, changes)
         written = written_times_at(self._task, order) if self._context.has_written_times else None
         # A record whose timestamp is its event time was still written after the records that were read before it.
-        reached = running_max(rows.timestamps, max(before_ms, self._table.store.now_ms))
+        reached = running_max(rows.timestamps, max(self._task.committed_ms, self._table.store.now_ms))
         is_strict = self._join.is_explicit
         for number, (index, key, row_ms) in enumerate(zip(missing, keys, row_times, strict=True)):
             if written is not None and (written_ms := written[number]) > times[index]:

@@ -1,6 +1,6 @@
-"""A lookup warns if compaction may have removed its row before the join read it, and only then."""
+"""A record fails if compaction may have removed its row before the join read it, and only then."""
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from decimal import Decimal
 from uuid import UUID
 
@@ -8,15 +8,12 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, sum_
-from tests.streams.pricing import KEY_TYPES, Pickup, Price, Pricing
-from tests.streams.scenes import START, send, warned
+from streamlog.errors import StreamProcessingError
+from tests.streams.pricing import GONE, KEY_TYPES, Pickup, Price, Pricing
+from tests.streams.scenes import START, send, warned, written
 from tests.support.backend_kinds import cluster_of_kind
 
 ROUTES = ["python", "derived", "repartitioned", "sql", "sql_nested"]
-
-
-def blames_compaction():
-    return "compaction" in warned().get("rows-newer-than-events", "")
 
 
 def edited(cluster, *arguments, **options):
@@ -28,7 +25,7 @@ def edited(cluster, *arguments, **options):
     return pricing
 
 
-@pytest.mark.parametrize(("hour", "price"), [(2, None), (4, 50)])
+@pytest.mark.parametrize(("hour", "price"), [(2, GONE), (4, 50)])
 @pytest.mark.parametrize(
     ("route", "key"), [(route, key) for route in ROUTES for key in KEY_TYPES if key is UUID or "sql" in route]
 )
@@ -36,7 +33,6 @@ def test_new_join(cluster, route, key, hour, price):
     pricing = edited(cluster, key, stream_partitions=3 if key is int and "sql" in route else 2)
     pricing.pickup(0, hour)
     assert pricing.run(route) == [price]
-    assert blames_compaction() == (price is None)
 
 
 @pytest.mark.parametrize("route", ["python", "sql"])
@@ -49,9 +45,9 @@ def test_one_record_among_many(cluster, route):
         for number in range(24_000):
             farm = 0 if number == 23_456 else 1 + number % 7
             producer.send(pricing.pickups, Pickup(number), key=f"farm-{farm}", timestamp=pricing.time_ms(2))
+    pricing.events = range(24_000)
     cluster.clean()
-    assert pricing.run(route).count(None) == 1
-    assert blames_compaction()
+    assert pricing.run(route).count(GONE) == 1
 
 
 @pytest.mark.parametrize("keeps_up", [False, True])
@@ -65,8 +61,7 @@ def test_compaction_that_does_not_wait(cluster, route, keeps_up):
             pricing.run(route)
     pricing.prices.alter_config(min_compaction_lag_ms=0, max_compaction_lag_ms=1)
     cluster.clean()
-    assert pricing.run(route) == [40, 42 if keeps_up else 40, 44]
-    assert blames_compaction() != keeps_up
+    assert pricing.run(route) == [40, 42 if keeps_up else GONE, 44]
 
 
 @pytest.mark.parametrize("kind", ["guest", "kafka"])
@@ -78,8 +73,9 @@ def test_gap_of_one_record_on_other_backends(tmp_path, kind):
         pricing.price_all(4, 50)
         owner.clean()
     with cluster_of_kind(kind, tmp_path) as cluster:
-        assert Pricing(cluster).run("python") == [None]
-    assert blames_compaction()
+        reopened = Pricing(cluster)
+        reopened.events = pricing.events
+        assert reopened.run("python") == [GONE]
 
 
 def test_unedited_rows_of_a_repartitioned_table(cluster):
@@ -107,8 +103,7 @@ def test_rows_that_no_gap_could_have_held(cluster):
     pricing.query("", pauses=False)
     pricing.pickup(20, 5)  # its row is written after the compaction
     pricing.price(20, 6, 60)
-    pricing.query("")
-    assert not blames_compaction()
+    assert GONE not in pricing.query("")
 
 
 @pytest.fixture(params=["owner", "kafka"])
@@ -128,7 +123,6 @@ def test_transactions_leave_no_gap(any_cluster):
                     raise LookupError
     pricing.pickup(11, 10)
     assert pricing.run("python") == [None]
-    assert not blames_compaction()
 
 
 @pytest.mark.parametrize("delete_retention_ms", [0, "1d"])
@@ -140,8 +134,7 @@ def test_deleted_row(cluster, delete_retention_ms):
     pricing.price_all(3, 50)
     cluster.clean()
     cluster.clean()
-    assert pricing.run("python") == [None]
-    assert blames_compaction()
+    assert pricing.run("python") == [GONE]
 
 
 @pytest.mark.parametrize("hour", [2, 5])
@@ -151,26 +144,36 @@ def test_table_with_computed_keys(cluster, hour):
     app = Streams(cluster, "paid")
     total = app.table(pricing.prices).group_by(lambda price: "all").aggregate("total", sum_(col.cents))
     app.stream(pricing.pickups).rekey(lambda pickup: "all").join(total).to("paid")
-    app.run(stop_at_end=True)
-    assert blames_compaction() == (hour == 2)
+    with pytest.raises(StreamProcessingError, match="compaction") if hour == 2 else nullcontext():
+        app.run(stop_at_end=True)
 
 
 def test_processing_time_needs_no_earlier_version(cluster):
     pricing = edited(cluster)
     pricing.pickup(0, 2)
-    pricing.query("FOR SYSTEM_TIME AS OF PROCTIME() AS")
-    assert not blames_compaction()
+    assert pricing.query("FOR SYSTEM_TIME AS OF PROCTIME() AS") != [GONE]
 
 
 @pytest.mark.parametrize("is_repartitioned", [False, True])
 def test_old_events_that_are_imported_after_the_last_edit(cluster, is_repartitioned):
+    def run(**options):
+        app = Streams(cluster, "paid")
+        events = app.stream("imported", key="str", value="json", timestamp=col)
+        prices = app.table(pricing.prices, **options)
+        (events.repartition() if is_repartitioned else events).join(prices, lambda _, price: price.cents).to(
+            "paid"
+        )
+        app.run(stop_at_end=True)
+
     pricing = edited(cluster)
     send(cluster, "imported", [("farm-0", START)])
-    app = Streams(cluster, "paid")
-    events = app.stream("imported", key="str", value="json", timestamp=col)
-    (events.repartition() if is_repartitioned else events).join(app.table(pricing.prices)).to("paid")
-    app.run(stop_at_end=True)
-    assert not warned()
+    for _ in range(2):  # the second run no longer reads the gap
+        with pytest.raises(
+            StreamProcessingError, match=r"compaction.*min_compaction_lag_ms.*versioned=False"
+        ):
+            run()
+    run(versioned=False)
+    assert written(cluster, "paid") == [("farm-0", 50)]
 
 
 @pytest.mark.parametrize("hour", [2, 5])
@@ -187,7 +190,9 @@ def test_new_lookup_in_a_view(cluster, history, hour):
     pricing.pickup(0, hour)
     cluster.clean()
     cluster.sql(view)
-    cluster.sql("CREATE STREAM paid AS SELECT v.cents FROM pickups p LEFT JOIN listed v ON p.key = v.farm")
-    is_warned = blames_compaction()
-    is_wrong = [row.cents for row in cluster.sql("SELECT cents FROM paid")] != pricing.expected()
-    assert is_warned == is_wrong == (hour == 2 and history in ("compacted", "one batch"))
+    cluster.sql("""CREATE STREAM paid WITH (on_error='skip') AS
+        SELECT v.cents FROM pickups p LEFT JOIN listed v ON p.key = v.farm""")
+    rows = cluster.sql("SELECT cents FROM paid")
+    is_gone = hour == 2 and history in ("compacted", "one batch")
+    assert bool(rows.warnings) == is_gone
+    assert [row.cents for row in rows] == ([] if is_gone else pricing.expected())

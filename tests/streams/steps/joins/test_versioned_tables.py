@@ -6,7 +6,6 @@ import pytest
 
 from streamlog import Streams, col
 from streamlog.errors import ConfigError
-from streamlog.streams.steps.joins import table_history
 from streamlog.testing import TopologyDriver
 from tests.streams.pricing import AS_OF, KEY_TYPES, Pricing
 from tests.streams.scenes import DAY, HOUR, START, warned
@@ -51,39 +50,6 @@ def test_versions_in_several_partitions(cluster, route):
 
 
 @pytest.mark.parametrize("route", ["python", "sql"])
-def test_late_record_whose_version_is_gone_is_reported(cluster, route):
-    pricing = Pricing(cluster, min_compaction_lag_ms="1h")
-    pricing.price_all(0, 40)
-    pricing.price_all(4, 50)
-    pricing.run(route, versioned=True)
-    cluster.clean()
-    pricing.pickup(0, 5)
-    pricing.pickup(9, 6)
-    pricing.price(9, 7, 60)
-    assert pricing.run(route, versioned=True) == [50, None]
-    assert not warned()
-    pricing.pickup(0, 2)
-    assert pricing.run(route, versioned=True) == [50, None, None]
-    assert "compaction" in warned()["rows-newer-than-events"]
-
-
-@pytest.mark.parametrize("route", ["sql", "sql_nested"])
-@pytest.mark.parametrize("is_compacted", [False, True])
-def test_late_record_of_a_query_whose_table_has_no_lag_is_reported(cluster, route, is_compacted):
-    pricing = Pricing(cluster)
-    for hour, cents in (0, 40), (4, 50), (5, 60):
-        pricing.price_all(hour, cents)
-    pricing.run(route, versioned=True)
-    if is_compacted:
-        cluster.clean()
-    pricing.pickup(0, 10)
-    assert (pricing.run(route, versioned=True), warned()) == ([60], {})
-    pricing.pickup(0, 2)
-    assert pricing.run(route, versioned=True) == [60, 60]
-    assert "min_compaction_lag_ms" in warned()["rows-newer-than-events"]
-
-
-@pytest.mark.parametrize("route", ["python", "sql"])
 def test_version_that_only_the_store_still_has(cluster, route):
     pricing = Pricing(cluster, min_compaction_lag_ms="1h", max_compaction_lag_ms="1h")
     pricing.price_all(0, 40)
@@ -106,17 +72,6 @@ def test_processing_time_gets_the_newer_row(cluster, time):
     pricing.pickup(0, 2)
     assert pricing.query(clause, source=source) == [50]
     assert not warned()
-
-
-@pytest.mark.parametrize("route", ["python", "sql", "sql_nested"])
-def test_other_lookups_get_the_newer_row(cluster, route):
-    pricing = Pricing(cluster, **WEEK)
-    pricing.price(0, 0, 40)
-    pricing.price(0, 4, 50)
-    pricing.run(route, versioned=False)
-    pricing.pickup(0, 2)
-    assert pricing.run(route, versioned=False) == [50]
-    assert list(warned()) == ["rows-newer-than-events"]
 
 
 @pytest.mark.parametrize("kind", ["guest", pytest.param("kafka", marks=pytest.mark.long)])
@@ -169,20 +124,6 @@ def test_tables_of_sql_with_event_times_and_composite_keys(cluster):
     assert [row.rate for row in cluster.sql("SELECT rate FROM paid ORDER BY sold")] == [0, 1, 2]
 
 
-def test_running_query_releases_the_versions_that_compaction_removes(cluster, monkeypatch):
-    monkeypatch.setattr(table_history, "RELOAD_RECORDS_MIN", 8)
-    pricing = Pricing(cluster, min_compaction_lag_ms="1h")
-    for hour in range(8):
-        pricing.price_all(hour, 40 + hour)
-        pricing.pickup(0, hour)
-        assert pricing.query(AS_OF, pauses=False) == pricing.expected()
-        cluster.clean()
-    assert not warned()
-    pricing.pickup(0, 0)
-    assert pricing.query(AS_OF)[-1] is None
-    assert warned()
-
-
 def test_filtered_and_undecodable_versions():
     errors = []
     app = Streams(":memory:", "paid", on_error=lambda record, error: errors.append(record.value))
@@ -195,17 +136,6 @@ def test_filtered_and_undecodable_versions():
             driver.send("pickups", hour, key="a", timestamp=START + hour * HOUR)
         assert [price for _, (_, price) in driver.read("paid")] == [40, 40, None, 50]
     assert errors == [b"{"]
-
-
-@pytest.mark.parametrize(("age_ms", "price"), [(30 * DAY, 40), (HOUR, None)])
-def test_only_replayed_events_find_a_table_that_was_loaded_later(age_ms, price):
-    app = Streams(":memory:", "paid")
-    prices = app.table("prices", key="str", value="json", versioned=True)
-    app.stream("pickups", key="str", value="json", timestamp=col).left_join(prices).to("paid")
-    with TopologyDriver(app, partitions={"prices": 2, "pickups": 2}) as driver:
-        driver.send("prices", 40, key="a", timestamp=START)
-        driver.send("pickups", START - age_ms, key="a", timestamp=START + HOUR)
-        assert [found for _, (_, found) in driver.read("paid")] == [price]
 
 
 def test_versioned_is_no_duration():
