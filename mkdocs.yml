@@ -71,6 +71,7 @@ nav:
           - Add a worker: how-to/add-a-worker.md
           - Retry and handle dead letters: how-to/retry-and-dead-letters.md
           - Keep a read model: how-to/keep-a-read-model.md
+          - Serve a live feed: how-to/serve-a-live-feed.md
           - Run jobs from Django and FastAPI: how-to/jobs-in-django-and-fastapi.md
           - Find stuck and failed jobs: how-to/find-stuck-jobs.md
           - Test Kafka code: how-to/test-kafka-code.md

@@ -31,7 +31,7 @@ from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
-from streamlog.aio.topic_reading import Adopt, FollowedRecords, read_records
+from streamlog.aio.topic_reading import FollowedRecords, read_records
 from streamlog.aio.waiting import Workers, listener_thread
 from streamlog.aio.writes import WriteQueue
 from streamlog.backends.connecting import connect as blocking_connect
@@ -264,7 +264,6 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             self._blocking.consumer,
             self._blocking,
             formats_of(blocking),
-            self._adopt,
         )
 
     @typed_as(signatures.aio_declare_topic)
@@ -764,7 +763,7 @@ class Topic(TopicInfo[K, V]):
     `len(topic)` is the number of partitions, unless the topic is a table.
     """
 
-    __slots__ = ("_adopt", "_blocking", "_make_partition", "_workers")
+    __slots__ = ("_blocking", "_make_partition", "_workers")
 
     def __init__(
         self,
@@ -774,13 +773,11 @@ class Topic(TopicInfo[K, V]):
         make_consumer: Callable[..., BlockingConsumer],
         cluster: BlockingCluster | None = None,
         formats: Formats | None = None,
-        adopt: Adopt | None = None,
     ) -> None:
         """Create the handle. `make_consumer` is the blocking `Cluster.consumer` method."""
         super().__init__(backend, name, formats)
         self._blocking = BlockingTopic(backend, name, make_consumer, cluster, formats)
         self._make_partition = partial(Partition, workers, backend, name)
-        self._adopt = adopt or (lambda make: Consumer(workers, make, bool))
         self._workers = workers
 
     def __repr__(self) -> str:
@@ -828,6 +825,7 @@ class Topic(TopicInfo[K, V]):
         key: K = OMITTED,
         since: datetime | timedelta | str | int | None = None,
         last: int | None = None,
+        after: str | None = None,
         follow: Literal[True],
         on_error: str | Callable[[Record, Exception], Any] = "raise",
     ) -> FollowedRecords[K, V]: ...
@@ -839,6 +837,7 @@ class Topic(TopicInfo[K, V]):
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
+        after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
     ) -> AsyncGenerator[Record[K, V], None]: ...
@@ -849,21 +848,22 @@ class Topic(TopicInfo[K, V]):
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
+        after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
     ) -> AsyncGenerator[Record[K, V], None]:
         """Iterate with `async for` over the committed records that the topic has now. See `streamlog.Topic.read`.
 
         With `follow=True`, `records = await topic.read(...)` fixes the start: every record that is written after
-        that await is yielded. Without the await, the first step of the iteration fixes it. Close with `aclose()`.
+        that await is yielded. Without the await, the first use fixes it. The iterator has `cursor`, `poll` and `aclose`.
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
-        check_selection(key, follow, until)
-        arguments = key, since, until, last, on_error
+        check_selection(key, follow, until, after, since, last)
+        arguments = key, since, until, last, on_error, after
         prepare = partial(records_of(self._blocking).reading, *arguments)
         if follow:
-            return FollowedRecords(self._workers, prepare, self._adopt)
+            return FollowedRecords(self._workers, prepare)
         return read_records(self._workers, prepare)
 
     @overload

@@ -20,7 +20,7 @@ from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 
-LANGUAGES = {"python", "console", "text", "bash", "bat", "mermaid", "ini", "toml", "yaml", ""}
+LANGUAGES = {"python", "javascript", "console", "text", "bash", "bat", "mermaid", "ini", "toml", "yaml", ""}
 
 FENCE = re.compile(r"^```(\S*)$")
 NOT_RUN = re.compile(r"^<!-- not run:(.*)-->$")

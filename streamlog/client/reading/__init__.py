@@ -5,6 +5,7 @@ committed_records, decided_offsets
                                  reading past open transactions, for the current rows of a table
 stale_copies, retention_limits   when a copy of a topic must be rebuilt, and when a row expires
 pages, time_bounds               the newest records by time, and the offsets that can have them
+cursors, new_records             a feed's position, and the consumer that a topic's feeds share
 record_decoder                   decoding records, and comparing their keys
 latest, newest_record, duplicates
                                  the latest record of a key or topic, and resent copies

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
 from streamlog.client.handles import (
     DEFAULT_BYTES,
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend, LogBackend
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.client.topics.topic_following import FollowedRecords
     from streamlog.client.topics.topic_records import TopicRecords
 
 _VIEW_CONSUMER_OPTIONS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
@@ -151,6 +152,18 @@ class Topic(PartitionedTopic[K, V]):
         """
         return records_of(self).write(value, key, headers, partition, timestamp)
 
+    @overload
+    def read(
+        self,
+        *,
+        key: K = OMITTED,
+        since: datetime | timedelta | str | int | None = None,
+        last: int | None = None,
+        after: str | None = None,
+        follow: Literal[True],
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> FollowedRecords[K, V]: ...
+    @overload
     def read(
         self,
         *,
@@ -158,6 +171,18 @@ class Topic(PartitionedTopic[K, V]):
         since: datetime | timedelta | str | int | None = None,
         until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
         last: int | None = None,
+        after: str | None = None,
+        follow: bool = False,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+    ) -> Generator[Record[K, V], None, None]: ...
+    def read(
+        self,
+        *,
+        key: K = OMITTED,
+        since: datetime | timedelta | str | int | None = None,
+        until: datetime | timedelta | str | int | Record[Any, Any] | tuple[int, int, int] | None = None,
+        last: int | None = None,
+        after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
     ) -> Generator[Record[K, V], None, None]:
@@ -172,8 +197,10 @@ class Topic(PartitionedTopic[K, V]):
                 `(timestamp, offset, partition)`. Pass the first record of a page to get the page before it.
             last: Read only this many of the newest matching records, in the order of their
                 `(timestamp, offset, partition)`. Records that `on_error` passes over do not count.
+            after: Read only the records after the `cursor` of a feed of this topic, whatever their timestamps.
             follow: Continue with the records that are committed after this call, until the iterator or the cluster
-                is closed. Any thread may close it. With `last=0`, yield only those records.
+                is closed. Any thread may close it. With `last=0`, yield only those records. The iterator is a feed:
+                it has `cursor` and `poll`, and the records of `last` come in the order of each partition's offsets.
             on_error: The policy for a record that cannot be decoded: `"raise"`, `"skip"`, or a function that is
                 called as `on_error(record, exception)` with the key and value as bytes, and may raise to stop.
 
@@ -184,11 +211,13 @@ class Topic(PartitionedTopic[K, V]):
             DeserializationError: A record does not have the declared type, and `on_error` is `"raise"`.
             SerializationError: `key` does not have the declared type.
             ConfigError: Another argument is invalid, as is a time in seconds, or both `until` and `follow` are given.
+                Or `after` is damaged, belongs to another topic, or is combined with `since` or `last`.
+            OffsetOutOfRangeError: Records or tombstones after the cursor are gone, or it is past the end.
         """
         from streamlog.client.topics.topic_reading import check_selection
 
-        check_selection(key, follow, until)
-        reading = records_of(self).reading(key, since, until, last, on_error)
+        check_selection(key, follow, until, after, since, last)
+        reading = records_of(self).reading(key, since, until, last, on_error, after)
         if not follow:
             return reading.records()
         from streamlog.client.topics.topic_following import FollowedRecords

@@ -1,109 +1,101 @@
-"""The second half of `Topic.read(follow=True)`, which continues where the records of the call end."""
+"""The iterator of a blocking `Topic.read(follow=True)`, which waits for the records of a `Feed`."""
 
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.services.staleness import AddedPartitions, check_topics, reject_recreated_topics
-from streamlog.columns import FIELDS
-from streamlog.errors import ClosedError
-from streamlog.record import Record, TopicPartition
+from streamlog.client.cluster_core import runtime_of
+from streamlog.client.handles import K, V
+from streamlog.client.timeouts import milliseconds
+from streamlog.client.topics.feed import Feed, ended_error
+from streamlog.record import Record
 
 if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.topics.topic_reading import Batch, TopicReading
-
-POLL_SECONDS: Final = 0.25
-"""The longest wait for records between two checks for added partitions."""
+    from streamlog.client.topics.topic_reading import TopicReading
+    from streamlog.config.durations import Seconds
 
 
-class NewRecords:
-    """The consumer of a read that follows. The caller polls it, and calls `assign_added` after each poll."""
-
-    def __init__(self, reading: TopicReading) -> None:
-        cluster, topic = reading.cluster, reading.topic
-        topic_id, views = reading.fix_start()
-        self.consumer: Consumer = cluster.consumer(
-            isolation_level="read_committed", auto_offset_reset="earliest"
-        )
-        try:
-            engine_of(self.consumer).is_internal = True
-            reject_recreated_topics(self.consumer)
-            self.consumer.assign([TopicPartition(topic, number) for number in range(len(views))])
-            for number, view in enumerate(views):
-                self.consumer.seek(TopicPartition(topic, number), view.last_stable_offset)
-            self._added = AddedPartitions(cluster, self.consumer)
-            check_topics(cluster, {topic: topic_id})
-        except BaseException:
-            self.consumer.close()
-            raise
-
-    def assign_added(self) -> None:
-        """Read the partitions that the topic has gained. The only new records may be in those."""
-        self._added.assign(has_records=True)
-
-
-class FollowedRecords(Generator[Record, None, None]):
-    """The result of a blocking `read(follow=True)`. Unlike a plain generator, it can be closed while it waits."""
-
-    def __init__(self, reading: TopicReading) -> None:
-        reading.fix_start()
-        # The generator must not refer to this object, so that dropping the object closes the consumer.
-        self._source = _Source(reading)
-        self._records = reading.policy.records(self._source.batches())
-
-    def send(self, value: None) -> Record:
-        source = self._source
-        if not source.is_ended:
-            record = next(self._records)
-            if not source.is_ended:
-                return record
-        self.close()
-        raise StopIteration
-
-    def throw(self, *exception: Any) -> Record:
-        return self._records.throw(*exception)
-
-    def close(self) -> None:
-        """End the iteration. Any thread may call this."""
-        self._source.stop()
-        with suppress(ValueError):  # another thread is inside the generator, and will end it
-            self._records.close()
-
-
-class _Source:
-    """The batches of a read that follows."""
+class FollowedRecords(Generator[Record[K, V], None, None]):
+    """The result of `read(follow=True)`: an iterator that waits for new records. Any thread may close it."""
 
     def __init__(self, reading: TopicReading) -> None:
         self._cluster = reading.cluster
-        self._reading = reading
-        self._consumer: Consumer | None = None
-        self._is_stopped = False
+        self._runtime = runtime_of(reading.cluster)
+        self._waiter = self._runtime.waiter()
+        self._feed = Feed(reading, self._waiter.set)
+
+    def __del__(self) -> None:
+        if hasattr(self, "_feed"):
+            self._feed.stop()
 
     @property
-    def is_ended(self) -> bool:
-        return self._is_stopped or self._cluster.closed
+    def cursor(self) -> str:
+        """The position after the records that were returned or passed over, for `read(after=...)`.
 
-    def stop(self) -> None:
-        self._is_stopped = True
-        if (consumer := self._consumer) is not None:
-            with suppress(ClosedError):
-                consumer.wakeup()
+        It is a short text that is safe in a URL and as the `id` of a server-sent event.
+        """
+        return self._feed.cursor
 
-    def batches(self) -> Generator[Batch, None, None]:
-        try:
-            yield from self._reading.batches()
-            new_records = NewRecords(self._reading)
-            with closing(new_records.consumer) as self._consumer:
-                yield from self._polled(new_records)
-        except ClosedError:
-            if not self._cluster.closed:
+    def poll(self, timeout: Seconds = 0) -> list[Record[K, V]]:
+        """Return up to 1,000 records that are ready, and wait for one if there are none.
+
+        Args:
+            timeout: The longest wait, as seconds, a `timedelta` or a string such as `"15s"`.
+
+        Returns:
+            The records, or an empty list after the timeout, or if the feed is closed meanwhile.
+
+        Raises:
+            ClosedError: The feed or its cluster was closed before the call.
+        """
+        feed, now_ms = self._feed, self._runtime.clock.monotonic_ms
+        left_ms = milliseconds("poll", timeout, 0)
+        deadline_ms = now_ms() + left_ms
+        if self._is_ended():
+            raise ended_error()
+        while True:
+            feed.fill(is_poll=True, is_last=left_ms <= 0)
+            if self._has_record():
+                return feed.take_records()
+            if feed.is_ended or left_ms <= 0:
+                return []
+            left_ms = deadline_ms - now_ms() if self._waiter.wait(left_ms) else 0
+
+    def send(self, value: None) -> Record[K, V]:
+        feed = self._feed
+        while not self._has_record():
+            feed.fill()
+            if self._is_ended():
+                raise StopIteration
+            if not feed.unread:
+                self._waiter.wait(None)
+        record: Record[K, V] = feed.take()
+        return record
+
+    def throw(self, *exception: Any) -> Record[K, V]:
+        self.close()
+        return super().throw(*exception)
+
+    def close(self) -> None:
+        """End the iteration. The cursor remains valid."""
+        self._feed.close()
+
+    def _is_ended(self) -> bool:
+        return self._feed.is_ended or self._cluster.closed
+
+    def _has_record(self) -> bool:
+        """Apply the error policy until a record is next, and return whether one is."""
+        feed = self._feed
+        while feed.unread and not self._is_ended():
+            if isinstance(item := feed.unread[0], Record):
+                return True
+            try:
+                feed.policy.apply(item)
+            except BaseException:
+                self.close()
                 raise
-
-    def _polled(self, new_records: NewRecords) -> Generator[Batch, None, None]:
-        while not self.is_ended:
-            yield from self._reading.decoded(new_records.consumer.poll_columns(POLL_SECONDS, fields=FIELDS))
-            new_records.assign_added()
+            feed.take()
+            if not feed.unread:
+                feed.fill()
+        return False

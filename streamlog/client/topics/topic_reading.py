@@ -13,7 +13,7 @@ from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.pages import Page, Position, position_of, records_before
-from streamlog.client.reading.record_decoder import RecordDecoder, records_in
+from streamlog.client.reading.record_decoder import RecordDecoder, Spelling, records_in
 from streamlog.client.reading.time_bounds import Blocks, TimeBounds
 from streamlog.columns import FIELDS, Columns
 from streamlog.config.durations import AWARE_DATETIME, parse_duration, timestamp_ms
@@ -24,6 +24,7 @@ from streamlog.record import NO_TIMESTAMP, Record, TopicPartition
 from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
+    from streamlog.client.reading.cursors import Cursor
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.core.replica.replica import ReplicaState
 
@@ -34,6 +35,8 @@ RETRIED_RECORDS_MAX: Final = 10_000
 """The limit of the growing pages in which `last` searches past unreadable records."""
 SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
+Start = tuple[str, Sequence["ReplicaState"]]
+"""A topic's ID and the offsets of its partitions."""
 Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
 
@@ -56,11 +59,16 @@ class DecodingPolicy:
         for batch in batches:
             if isinstance(batch, list):
                 yield from batch
-            elif iscoroutine(result := self.give_up(batch)):
-                result.close()
-                raise invalid_argument(
-                    "on_error", repr(self._on_error), "a function that is not async"
-                ) from batch
+            else:
+                self.apply(batch)
+
+    def apply(self, error: DeserializationError) -> None:
+        """Apply the policy to a record outside asyncio."""
+        if iscoroutine(result := self.give_up(error)):
+            result.close()
+            raise invalid_argument(
+                "on_error", repr(self._on_error), "a function that is not async"
+            ) from error
 
     def give_up(self, error: DeserializationError) -> object:
         """Apply the policy to a record, and return the result of the `on_error` function, if any."""
@@ -77,7 +85,7 @@ class DecodingPolicy:
 
 
 class TopicReading:
-    """One call of `Topic.read`, up to the end that the topic has at its start. See `topic_following` for the rest."""
+    """One call of `Topic.read`, up to the end that the topic has at its start. See `feed` for the rest."""
 
     def __init__(
         self,
@@ -88,6 +96,7 @@ class TopicReading:
         until: object,
         last: int | None,
         on_error: str | Callable[[Record, Exception], Any],
+        after: object = None,
     ) -> None:
         """Raise ConfigError or SerializationError if an argument is invalid."""
         from streamlog.client.topics.stale_reads import await_own_outputs  # not needed to write
@@ -109,14 +118,26 @@ class TopicReading:
         now_ms = 0 if since is None and until is None else runtime_of(cluster).clock.wall_ms()
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
-        self._start: tuple[str, Sequence[ReplicaState]] | None = None
+        self._start: Start | None = None
         self._has_fixed_end = False
+        self.after = None if after is None else self._checked_cursor(after)
         if self._in_seconds:
             with closing(LogFollower(cluster, self.topic)) as follower:
                 spans = stable_ranges(follower.views()[1]).items()
                 self._check_unit(follower.read_spans(spans, frozenset({"timestamp"})))
         if last != 0:
             await_own_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
+
+    def _checked_cursor(self, text: object) -> Cursor:
+        from streamlog.client.reading import cursors  # not needed to write
+
+        check_open(self.cluster)
+        topic_id, views = LogFollower(self.cluster, self.topic).views()
+        cursor = cursors.parsed_cursor(text, self.topic, topic_id)
+        cursors.check_retained(self.topic, cursor.offsets, views)
+        cursors.check_tombstones(self.cluster, self.topic, cursor, views)
+        self._start = topic_id, views
+        return cursor
 
     def _check_unit(self, parts: Iterable[Columns]) -> None:
         """Raise ConfigError if there are records, and their times show that an argument must be in seconds."""
@@ -135,12 +156,33 @@ class TopicReading:
                 invalid_argument(*self._in_seconds[0], expected, allowed="milliseconds", call="read")
             )
 
-    def fix_start(self) -> tuple[str, Sequence[ReplicaState]]:
+    def fix_start(self) -> Start:
         """Return the topic's ID and the offsets that it had at the first call. `batches` then ends at those."""
         if self._start is None:
             check_open(self.cluster)
             self._start = LogFollower(self.cluster, self.topic).views()
         return self._start
+
+    def wanted_key(self) -> tuple[Spelling, bytes | None]:
+        """Return the rule for equal keys, and the canonical key of the records to read, or None for all."""
+        return self._decoder.spelling, None if self._keys is None else self._keys[0]
+
+    def start_of_feed(self) -> tuple[list[int], list[Batch]]:
+        """Return the offsets from which a feed reads the log, and the records of `last`, which precede them."""
+        ends = [view.last_stable_offset for view in self.fix_start()[1]]
+        if self.after is not None:
+            return list(self.after.offsets), []
+        if self._last is not None:
+            return ends, list(self.batches())
+        with closing(LogFollower(self.cluster, self.topic)) as follower:
+            ranges = self._ranges(follower)
+        return [ranges[number].start if number in ranges else end for number, end in enumerate(ends)], []
+
+    def parts_in(self, follower: LogFollower, ranges: dict[int, range], start: Start) -> Iterator[Columns]:
+        """Yield the stored records in some ranges that may match. `start` has the offsets at which these end."""
+        unread = dict(ranges)
+        yield from self._indexed(unread, start)
+        yield from follower.read(unread)
 
     def records(self) -> Generator[Record, None, None]:
         """Yield the records, and apply the error policy."""
@@ -151,7 +193,9 @@ class TopicReading:
         check_open(self.cluster)
         self._has_fixed_end = self._start is not None or self._until is not None
         with closing(LogFollower(self.cluster, self.topic)) as follower:
-            if self._last is None:
+            if self.after is not None:
+                yield from self.decoded(self._after(follower, self.after), records_max)
+            elif self._last is None:
                 yield from self.decoded(self._all(follower), records_max)
             elif self._last:
                 yield from self._last_readable(follower, self._last)
@@ -189,7 +233,9 @@ class TopicReading:
             for number, offsets in ranges.items()
         }
 
-    def _indexed(self, unread: dict[int, range], newest: int | None = None) -> Iterator[Columns]:
+    def _indexed(
+        self, unread: dict[int, range], start: Start, newest: int | None = None
+    ) -> Iterator[Columns]:
         """Yield the key's records from the topic's index, and remove from `unread` what that has covered.
 
         With `newest`, each partition is read backward, that many records first, until the caller empties its range.
@@ -203,7 +249,7 @@ class TopicReading:
             return
         index = indexed_keys.IndexedKeys(self.cluster, self.topic)
         search = indexed_keys.search_for(self._keys, forms)
-        topic_id, views = self.fix_start()
+        topic_id, views = start
         for number in index.partitions_without(topic_id, views, search):
             unread.pop(number, None)
 
@@ -219,10 +265,32 @@ class TopicReading:
             with suppress(*indexed_keys.UNUSABLE):
                 yield from pages_of(number)
 
+    def _after(self, follower: LogFollower, cursor: Cursor) -> Iterator[Columns]:
+        from streamlog.client.reading.cursors import check_retained  # not needed to write
+        from streamlog.client.services.staleness import check_topics
+
+        topic_id, views = self.fix_start()
+        offsets = [*cursor.offsets, *[0] * (len(views) - len(cursor.offsets))]
+        ranges = {
+            number: range(offsets[number], view.last_stable_offset) for number, view in enumerate(views)
+        }
+
+        def check_gap() -> None:  # the records may have been deleted since the call
+            check_topics(self.cluster, {self.topic: topic_id})
+            check_retained(self.topic, offsets, follower.views()[1][: len(offsets)])
+
+        check_gap()
+        for part in self.parts_in(follower, ranges, (topic_id, views)):
+            if part.offsets[0] > offsets[part.partition]:
+                check_gap()
+            offsets[part.partition] = part.offsets[-1] + 1
+            yield part
+        check_gap()
+
     def _all(self, follower: LogFollower) -> Iterator[Columns]:
         ranges = self._ranges(follower)
         unread = dict(ranges)
-        yield from self._indexed(unread)
+        yield from self._indexed(unread, self.fix_start())
         if self._has_fixed_end or unread != ranges:
             yield from follower.read(self._trimmed(follower, unread, self._until))
             yield from self._replacements(follower)
@@ -269,7 +337,7 @@ class TopicReading:
     def _newest(self, follower: LogFollower, page: Page) -> list[Record]:
         """Fill a page. Each partition is read backward, until the time index shows that its rest is older."""
         unread = self._ranges(follower)
-        for part in self._indexed(unread, page.size):
+        for part in self._indexed(unread, self.fix_start(), page.size):
             page.add(self._matching(part))
             unread |= self._narrowed(follower, {part.partition: unread[part.partition]}, page.start)
         unread = self._trimmed(follower, unread, page.end or self._until)
@@ -349,11 +417,17 @@ def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: st
     yield decoded
 
 
-def check_selection(key: object, follow: object, until: object) -> None:
+def check_selection(
+    key: object, follow: object, until: object, after: object, since: object, last: object
+) -> None:
     """Raise ConfigError for the invalid arguments of `Topic.read` that can be recognized without blocking."""
     selection("key", key)
     if not isinstance(follow, bool):
         raise invalid_argument("follow", follow, "True or False")
+    if after is not None and (since is not None or last is not None):
+        raise invalid_argument(
+            "after", after, "None with since or last, because the cursor is the start of the read"
+        )
     if follow and until is not None:
         raise invalid_argument("until", until, "None with follow=True, because such a read has no end")
 

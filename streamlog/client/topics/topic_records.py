@@ -217,9 +217,10 @@ class TopicRecords:
         until: object,
         last: int | None,
         on_error: str | Callable[[Record, Exception], Any],
+        after: object = None,
     ) -> TopicReading:
         """Check the arguments of `Topic.read`, and return its implementation."""
         check_outside_function("read()")
         if self._formats.is_table:
             self.rows.queries.run_if_due()
-        return TopicReading(self.cluster, self._decoder, key, since, until, last, on_error)
+        return TopicReading(self.cluster, self._decoder, key, since, until, last, on_error, after)

@@ -240,9 +240,10 @@ def test_dropped_follower_closes_its_consumer(cluster, without_gc):
     topic = declare(cluster)
     records = topic.read(last=0, follow=True)
     topic.write(1, key="a")
-    assert next(records).value == 1 and len(open_consumers(cluster)) == 1
+    assert values(records.poll()) == [1]
+    until(lambda: open_consumers(cluster))
     del records
-    assert open_consumers(cluster) == []
+    until(lambda: not open_consumers(cluster))
 
 
 @pytest.mark.parametrize("is_started", [False, True])
@@ -291,12 +292,17 @@ def test_asyncio_pages_and_follows(kind, closed, tmp_path):
             assert task.cancelled() if closed == "task" else task.result() is None
             if closed == "task":
                 await records.aclose()
-            assert not cluster._consumers
+            assert not open_consumers(cluster._blocking)
 
     if kind == "kafka":
         pytest.importorskip("confluent_kafka")
     with streamlog.open(tmp_path) as owner:
         asyncio.run(asyncio.wait_for(main(owner), 120))
+
+
+async def until_reading(cluster):
+    while not open_consumers(cluster._blocking):
+        await asyncio.sleep(0.01)
 
 
 async def time_out(records):
@@ -316,7 +322,7 @@ def test_asyncio_follower_continues_after_a_timeout(tmp_path):
                 assert (await anext(records)).value == number
             await time_out(records)
             await records.aclose()
-            assert not cluster._consumers
+            assert not open_consumers(cluster._blocking)
             assert await anext(records, None) is None
 
     asyncio.run(asyncio.wait_for(main(), 120))
@@ -353,10 +359,10 @@ def test_throwing_into_an_asyncio_follower_ends_it(tmp_path):
             await topic.write(0, key="a")
             assert (await anext(records)).value == 0
             await time_out(records)
-            assert cluster._consumers
+            await until_reading(cluster)
             with pytest.raises(KeyError, match="thrown"):
                 await records.athrow(KeyError("thrown"))
-            assert not cluster._consumers
+            assert not open_consumers(cluster._blocking)
             assert await anext(records, None) is None
 
     asyncio.run(asyncio.wait_for(main(), 120))
@@ -376,7 +382,7 @@ def test_on_error_can_close_an_asyncio_follower(tmp_path):
                 await producer.send("t", b"not a number", b"a")
             await topic.write(1, key="a")
             assert [record.value async for record in records] == []
-            assert not cluster._consumers
+            assert not open_consumers(cluster._blocking)
 
     asyncio.run(asyncio.wait_for(main(), 120))
 
@@ -392,10 +398,10 @@ def test_dropping_an_asyncio_follower_closes_its_consumer(has_unread_record, tmp
             await time_out(records)
             if has_unread_record:
                 await topic.write(1, key="a")
-            assert cluster._consumers
+            await until_reading(cluster)
             del records
             gc.collect()  # the timeout's traceback may refer to it
-            while cluster._consumers:
+            while open_consumers(cluster._blocking):
                 await asyncio.sleep(0.01)
 
     asyncio.run(asyncio.wait_for(main(), 120))

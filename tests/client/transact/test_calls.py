@@ -25,7 +25,7 @@ from streamlog.errors import (
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from tests.laws.rivals import before_next_call
-from tests.support.waiting import all_others_wait, until
+from tests.support.waiting import all_others_wait, ignore_threads_of_others, until
 
 
 def declare(cluster, name="rows", value=int, **options):
@@ -183,6 +183,7 @@ def test_it_gives_up_after_200_calls(cluster):
 @pytest.mark.parametrize("read", ["get", "items"])
 @pytest.mark.parametrize("rival", ["update", "transact"])
 def test_loser_goes_before_younger_calls(read, rival):
+    ignore_threads_of_others()
     clock = ManualClock()
     with streamlog.open(":memory:", runtime=ThreadedRuntime(clock=clock)) as cluster:
         rows = declare(cluster)
@@ -206,12 +207,13 @@ def test_loser_goes_before_younger_calls(read, rival):
                 younger.append(pool.submit(change))
                 until(lambda: younger[0].running() and all_others_wait())
 
-        with ThreadPoolExecutor(1) as pool:
+        with ThreadPoolExecutor(1, "streamlog-test") as pool:
             cluster.transact(copy)
         assert (seen, rows.get("a"), rows.get("b")) == ([0, 1, 2], 3, 2)
 
 
 def test_reader_of_one_record_finds_all_rows(cluster, monkeypatch):
+    ignore_threads_of_others()
     events, rows = cluster.declare_topic("events", value=str), declare(cluster)
     rows.get("a")
     is_published, may_finish = Event(), Event()
@@ -223,7 +225,7 @@ def test_reader_of_one_record_finds_all_rows(cluster, monkeypatch):
         may_finish.wait()
 
     monkeypatch.setattr(PartitionDraft, "apply", slowly)
-    with ThreadPoolExecutor(2) as pool:
+    with ThreadPoolExecutor(2, "streamlog-test") as pool:
         pool.submit(cluster.transact, writing((events, "created"), (rows, 1, "a")))
         is_published.wait()
         end = events[0].high_watermark

@@ -1,0 +1,226 @@
+"""The records and the position of `Topic.read(follow=True)`. The blocking and asyncio iterators do the waiting.
+
+    read the log --> subscribe to `NewRecords` --> read the log again --> take what arrives --too slow--+
+         ^----------------------------------------------------------------------------------------------+
+
+Invariants:
+ 1. Each partition's records enter `unread` once, in the order of their offsets. Earlier offsets are skipped, so the
+    log may be read at any time.
+ 2. The cursor is before every record in `unread`, and after every other record before `_scanned`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster_core import check_open, component_of, is_remote, runtime_of
+from streamlog.client.reading.cursors import Cursor, check_retained, check_tombstones
+from streamlog.client.reading.log_follower import LogFollower
+from streamlog.client.reading.new_records import NewRecords, Subscription
+from streamlog.client.services.staleness import stale_topic_error
+from streamlog.errors import ClosedError, DeserializationError
+from streamlog.errors.kept_errors import fresh_copy
+from streamlog.errors.wording import plural
+from streamlog.record import Record
+
+if TYPE_CHECKING:
+    from streamlog.client.topics.topic_reading import Batch, TopicReading
+    from streamlog.columns import Columns
+    from streamlog.core.replica.replica import ReplicaState
+
+POLL_RECORDS_MAX: Final = 1_000
+IDLE_TIME_MS: Final = 60_000
+"""The interval at which the time in an idle feed's cursor advances."""
+Item = Record[Any, Any] | DeserializationError
+
+
+class Feed:
+    """One feed. Only `cursor`, `stop` and `close` may be called during `fill`."""
+
+    def __init__(self, reading: TopicReading, wake: Callable[[], object]) -> None:
+        """Fix the start. `wake` is called from any thread when `fill` may find records, or the feed has ended."""
+        self._reading = reading
+        self._cluster = cluster = reading.cluster
+        self._clock = runtime_of(cluster).clock
+        self._new_records = component_of(cluster, NewRecords)
+        self._subscription = Subscription(*reading.wanted_key(), wake)
+        self._round: Generator[None, None, None] | None = None
+        self.policy = reading.policy
+        self.is_ended = False
+        self.unread: deque[Item] = deque()
+        """The records that are ready, and the errors of those that cannot be decoded."""
+        self._unread_offsets: dict[int, deque[int]] = defaultdict(deque)
+        self._time_ms = self._clock.wall_ms() if reading.after is None else reading.after.time_ms
+        """The time of the cursor once `unread` is empty."""
+        self._unread_time_ms = self._time_ms
+        self._topic_id = reading.fix_start()[0]
+        self._scanned, newest = reading.start_of_feed()
+        self._add(_in_offset_order(newest))
+
+    @property
+    def cursor(self) -> str:
+        time_ms, offsets = self._time_ms, list(self._scanned)  # first, since `fill` advances them last
+        for number, unread in list(self._unread_offsets.items()):
+            if unread:
+                offsets += [0] * (number + 1 - len(offsets))
+                offsets[number], time_ms = unread[0], self._unread_time_ms
+        return Cursor(offsets, time_ms).text(self._topic_id)
+
+    def take(self) -> Any:
+        """Remove the first of `unread`, which moves the cursor past it."""
+        item: Any = self.unread.popleft()
+        self._unread_offsets[item.partition].popleft()
+        return item
+
+    def take_records(self) -> list[Record[Any, Any]]:
+        """Take the records that precede the first error, up to the limit of a poll."""
+        records: list[Record[Any, Any]] = []
+        while self.unread and isinstance(self.unread[0], Record) and len(records) < POLL_RECORDS_MAX:
+            records.append(self.take())
+        return records
+
+    def fill(self, is_poll: bool = False, is_last: bool = False) -> None:
+        """Add records to `unread`, without waiting for new ones. An exception ends the feed.
+
+        A poll collects all that are ready. For that it reads the log too, because the subscription lags behind a
+        write. On Kafka that takes a request, so it is done only at a poll's last attempt.
+        """
+        count = POLL_RECORDS_MAX if is_poll else 1
+        reads_log = is_last or (is_poll and not is_remote(self._cluster))
+        has_begun = False
+        try:
+            while len(self.unread) < count and not self.is_ended:
+                if self._round is None:
+                    if has_begun:
+                        break
+                    self._round, has_begun = self._next_round(reads_log), True
+                if next(self._round, self) is self:
+                    self._round = None
+        except ClosedError:
+            self.stop()
+        except BaseException:
+            self.close()
+            raise
+        finally:
+            if self.is_ended:
+                self.close()
+
+    def stop(self) -> None:
+        """End the feed without blocking."""
+        self.is_ended = True
+        self._new_records.remove(self._subscription)
+        self._subscription.wake()
+
+    def close(self) -> None:
+        """End the feed, and close its consumers."""
+        self.is_ended = True
+        self._new_records.remove(self._subscription, waits=True)
+        self._subscription.wake()
+        if (unfinished := self._round) is not None:
+            with suppress(ValueError):  # another thread is in `fill`, and closes it
+                unfinished.close()
+
+    def _next_round(self, reads_log: bool) -> Generator[None, None, None]:
+        """Add what has become ready, and pause after each batch."""
+        check_open(self._cluster)
+        subscription = self._subscription
+        if subscription.reader is not None:
+            parts, ends = self._new_records.take(subscription)
+            now_ms = self._clock.wall_ms()
+            yield from self._add_parts(parts)
+            self._pass(ends.items(), now_ms)
+        elif subscription.error is not None:
+            raise fresh_copy(subscription.error)
+        else:
+            yield from self._read_log(is_resumed=True)
+            self._new_records.add(subscription, self._reading.topic, self._topic_id, self._scanned)
+            reads_log = True  # the other feeds may be ahead
+        if reads_log:
+            yield from self._read_log(is_resumed=False)
+
+    def _read_log(self, is_resumed: bool) -> Iterator[None]:
+        now_ms = self._clock.wall_ms()
+        with closing(LogFollower(self._cluster, self._reading.topic)) as follower:
+            views = self._checked_views(follower)
+            if is_resumed and self._reading.after is not None:
+                cursor = Cursor(self._scanned, self._time_ms)
+                check_tombstones(self._cluster, self._reading.topic, cursor, views)
+            self._scanned += [0] * (len(views) - len(self._scanned))
+            ranges = {
+                number: range(offset, view.last_stable_offset)
+                for number, (offset, view) in enumerate(zip(self._scanned, views, strict=False))
+                if offset < view.last_stable_offset
+            }
+            for part in self._reading.parts_in(follower, ranges, (self._topic_id, views)) if ranges else ():
+                if part.offsets[0] > self._scanned[part.partition]:
+                    self._checked_views(follower)  # retention may have overtaken the read
+                yield from self._add_parts([part])
+            if any(self._scanned[number] < offsets.stop for number, offsets in ranges.items()):
+                self._checked_views(follower)
+            self._pass([(number, offsets.stop) for number, offsets in ranges.items()], now_ms)
+
+    def _checked_views(self, follower: LogFollower) -> Sequence[ReplicaState]:
+        """Return the partitions' offsets. Deleted records are an error after a cursor, and are otherwise reported."""
+        topic = self._reading.topic
+        topic_id, views = follower.views()
+        if topic_id != self._topic_id:
+            raise stale_topic_error(topic, is_recreated=True)
+        self._scanned += [0] * (len(views) - len(self._scanned))
+        for number, view in enumerate(views if self._reading.after is None else ()):
+            if (count := view.log_start_offset - self._scanned[number]) > 0:
+                message = f"missed {plural(count, 'record')} of {topic}-{number}: they were deleted unread"
+                pitfalls.warn("records-missed", f"a feed of topic {topic!r}", message, count=count)
+                self._scanned[number] = view.log_start_offset
+        check_retained(topic, self._scanned[: len(views)], views)
+        return views
+
+    def _add_parts(self, parts: Iterable[Columns]) -> Iterator[None]:
+        for part in parts:
+            number = part.partition
+            self._scanned += [0] * (number + 1 - len(self._scanned))
+            first = bisect_left(part.offsets, self._scanned[number])
+            if first == len(part):
+                continue
+            for batch in self._reading.decoded([part.between(first, len(part)) if first else part]):
+                if items := _items_in([batch]):
+                    self._add(items)
+                    self._scanned[number] = self._unread_offsets[number][-1] + 1
+                    yield
+            self._scanned[number] = part.offsets[-1] + 1
+
+    def _add(self, items: list[Any]) -> None:
+        if not self.unread:
+            self._unread_time_ms = self._time_ms
+        for item in items:
+            self._unread_offsets[item.partition].append(item.offset)
+        self.unread += items
+
+    def _pass(self, ends: Iterable[tuple[int, int]], time_ms: int) -> None:
+        """Move on to the offsets at which the topic ended at a time."""
+        for number, end in ends:
+            self._scanned += [0] * (number + 1 - len(self._scanned))
+            self._scanned[number] = max(self._scanned[number], end)
+        if time_ms >= self._time_ms + IDLE_TIME_MS:
+            self._time_ms = time_ms
+
+
+def _items_in(batches: Iterable[Batch]) -> list[Any]:
+    return [item for batch in batches for item in (batch if isinstance(batch, list) else [batch])]
+
+
+def _in_offset_order(batches: Iterable[Batch]) -> list[Any]:
+    """Sort each partition's records among the places that they have in the order of time."""
+    items = _items_in(batches)
+    by_partition = defaultdict(list)
+    for item in sorted(items, key=lambda item: -item.offset):
+        by_partition[item.partition].append(item)
+    return [by_partition[item.partition].pop() for item in items]
+
+
+def ended_error() -> ClosedError:
+    return ClosedError("this feed has ended; continue it with read(after=feed.cursor, follow=True)")
