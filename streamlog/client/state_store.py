@@ -238,18 +238,24 @@ class StateStore:
 def temporary_store(name: str, runtime: Runtime, directory: str | None = None) -> StateStore:
     """Open a store and unlink its files, so that even a killed process leaves nothing on disk.
 
-    The files are in `directory` if that exists and is writable, and otherwise in the temporary directory.
+    The files are in `directory` or its parent if one is writable, and otherwise in the temporary directory.
     Windows cannot delete open files, so there they are always in the latter. They are deleted when the store is
     closed, or by a later `sweep_memory`.
     """
     from tempfile import gettempdir, mkdtemp
 
-    if directory is not None and os.access(directory, os.W_OK) and not platform.IS_WINDOWS:
-        location = mkdtemp("", ".store-", directory)
-    elif platform.IS_WINDOWS:
-        location = create_temporary(gettempdir(), "store")
-    else:
-        location = mkdtemp("", "streamlog-store-")
+    # The directory of a ":memory:" cluster is itself in memory.
+    places = (
+        []
+        if directory is None or filesystem.is_temporary(directory)
+        else [directory, os.path.dirname(directory)]
+    )
+    parent = next((place for place in places if os.access(place, os.W_OK)), None)
+    location = (
+        create_temporary(gettempdir(), "store")
+        if platform.IS_WINDOWS
+        else mkdtemp("", "streamlog-store-", parent)
+    )
     try:
         store = StateStore(name, location, runtime, lambda _: remove_tree(location), allow_network_fs=True)
         store._environment.sync()  # the first sync needs the directory, so it cannot wait until `close`

@@ -172,7 +172,8 @@ class TopologyDriver:
 
     def _check_output(self, topic: str) -> None:
         is_created = topic in self._cluster.topics and topic not in self._formats.inputs
-        if not (topic in self._app.program.outputs or is_created or self._formats.sinks(topic)):
+        is_known = topic in self._app.program.outputs or topic == self._engine.faults.late_topic
+        if not (is_known or is_created or self._formats.sinks(topic)):
             raise self._unused(topic, "write")
 
     def _unused(self, topic: str, verb: str) -> UnknownTopicOrPartitionError:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Collection, Iterator, Mapping
 from math import gcd
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.streams.deployment.manifest import EVICTED, SCANNED, read_evictions, write_recorded
 from streamlog.streams.rows.topology import CLOCK, EVERY, PROCESS, Node, SourceNode, reached
@@ -27,8 +27,10 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
     from streamlog.streams.running.reader import InputReader
     from streamlog.streams.running.runnable import RunnableProgram
+    from streamlog.streams.tasks.store import Store
     from streamlog.streams.tasks.task import Task
 
+HOUR_MS: Final = 3_600_000
 CHECK_MS: Final = 30_000
 SMALL_RECORDS: Final = 1_000_000
 """A larger input is read at most once in `MS_PER_RECORD` times its size, or once a day."""
@@ -70,7 +72,7 @@ class DeletedInput:
         count, self.has_evicted = 0, bool(self._waiting)
         while self._waiting and count < BATCH_ENTRIES:
             task, name, start_ms = self._waiting.pop()
-            count += task.stores[name].evict(start_ms)
+            count += _store(task, name).evict(start_ms)
         return self.has_evicted
 
     def check_again(self) -> None:
@@ -89,12 +91,12 @@ class DeletedInput:
                 times, max([*times.values(), *(task.stream_ms for task in times)], default=-1)
             )
         lasts = {task: ms - max(windows.keep_ms, windows.size_ms + DAY_MS) for task, ms in times.items()}
-        if not any(next(task.stores[name].committed_windows(0, ms), None) for task, ms in lasts.items()):
+        if not any(next(_store(task, name).committed_windows(0, ms), None) for task, ms in lasts.items()):
             return
         sources = [step for step in steps if isinstance(step, SourceNode)]
         partitions = all_partitions(self._cluster, {source.topic or "" for source in sources})
         firsts = self._reader.consumer.beginning_offsets(partitions)
-        state = firsts, [last_ms // windows.advance_ms for last_ms in lasts.values()]
+        state = firsts, [last_ms // max(windows.advance_ms, HOUR_MS) for last_ms in lasts.values()]
         if not any(firsts.values()) or self._seen.get(name) == state:
             return
         if not self._may_read(f"{SCANNED}{name}:{min(task.partition for task in lasts)}", firsts, wall_ms):
@@ -104,7 +106,7 @@ class DeletedInput:
         found = [
             (task, name, start_ms)
             for task, last_ms in lasts.items()
-            for start_ms in task.stores[name].starts(0, last_ms)
+            for start_ms in _store(task, name).starts(0, last_ms)
             if not has_input(start_ms)
         ]
         if found:
@@ -133,6 +135,10 @@ class DeletedInput:
             for time in (task.stores.get(name), task.first_halves.get(name, (None, None))[1]):
                 if time is not None:
                     time.closed_ms = max(time.closed_ms, last_ms)
+
+
+def _store(task: Task, name: str) -> Store:
+    return cast("Store", task.stores[name])
 
 
 class _InputTimes:

@@ -213,7 +213,7 @@ class LocalAggregate:
             shares, late = _assign_windows(rows, columns, self.time, windows, self.time.closed_ms)
         self.time.observe(rows.newest_ms)
         if late:
-            reads, order = [read_at(rows, at) for at in late], [rows.order[at] for at in late]
+            reads, order = self._late_reads(rows, late), [rows.order[at] for at in late]
             report_late_reads(self._task, self._spec, self._node, reads, order)
         for share in shares:
             self._gather(gathered, *share)
@@ -287,6 +287,12 @@ class LocalAggregate:
             singles = in_time(self._task, spec, self._node, singles, self.time, open_time_ms(windows))
         self._singles += singles
 
+    def _late_reads(self, rows: RowBatch, indexes: list[int]) -> list[Read]:
+        """Return some rows as records. Their values are encoded only if they will be written, because that can fail."""
+        if self._spec.late is None and (self._node.has_grace or self._has_input_records):
+            return [(None, None, 0)] * len(indexes)
+        return [read_at(rows, at) for at in indexes]
+
     def _reads_if_late(self, rows: RowBatch) -> Iterable[Read | None]:
         """Return the record of each row that is old enough to be late in the second half, which cannot read it."""
         windows = self._spec.windows
@@ -299,7 +305,7 @@ class LocalAggregate:
             return repeat(None)
         pairs = enumerate(zip(times, rows.timestamps, strict=True))
         old = [at for at, (time, own) in pairs if time - own >= delay_ms or own <= evicted_ms]
-        reads = [read_at(rows, at) for at in old]
+        reads = self._late_reads(rows, old)
         if self._has_input_records:
             _, keys, values, timestamps, *_ = self._task.input_records("", [rows.order[at] for at in old])
             reads = list(zip(keys, values, cast("list[int]", timestamps), strict=True))
@@ -434,7 +440,7 @@ class LocalTableAggregate(LocalAggregate):
         if min(starts) > expired_ms:
             return starts, columns, rows
         chosen = [start > expired_ms for start in starts]
-        reads = [read_at(rows, at) for at, start in enumerate(starts) if start <= expired_ms]
+        reads = self._late_reads(rows, [at for at, is_open in enumerate(chosen) if not is_open])
         report_late_reads(self._task, self._spec, self._node, reads, ())
         return (
             list(compress(starts, chosen)),

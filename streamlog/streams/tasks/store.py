@@ -426,6 +426,8 @@ class Store(StreamTime):
             entries.commit()
             self._window_entries += len(entries) - before
             if self._is_lasting and not len(entries):
+                if before:  # a replica learns of an eviction only from its tombstones
+                    self.has_evicted, self.closed_ms = True, max(self.closed_ms, start_ms)
                 if self.windows.pop(start_ms, None) is not None:
                     self._starts.remove(start_ms)
             elif start_ms > self._archived_ms and start_ms not in self.windows:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import count, islice
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
@@ -22,11 +23,11 @@ from zlib import crc32
 
 import msgspec
 
-from streamlog.client.services.internals import admin_of, runtime_of
+from streamlog.client.services.internals import admin_of
 from streamlog.client.state_store import temporary_store
 from streamlog.errors import ConfigError, UnsupportedOperationError
+from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.hooks import forks
-from streamlog.storage.filesystem import is_temporary
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import decoded_state
 from streamlog.streams.tasks.stream_time import UNLIMITED
@@ -52,12 +53,12 @@ def _key(number: int, kind: bytes, start_ms: int, block: int) -> bytes:
 class ArchiveFile:
     """The file that the archives of one process share, because each file takes descriptors and address space."""
 
-    def __init__(self, cluster: Cluster, directory: str | None) -> None:
-        self.store = temporary_store("windows", runtime_of(cluster), directory)
+    def __init__(self, directory: str | None) -> None:
+        self.store = temporary_store("windows", ThreadedRuntime(), directory)
         self.numbers = count()
         self.unused: deque[int] = deque()
         """The archives that have been freed. A finalizer must not write, so the next flush deletes them."""
-        finalize(self, self.store.close).atexit = False  # type: ignore[misc]
+        finalize(self, self.store.close).atexit = False
 
 
 _files: Final[WeakValueDictionary[str | None, ArchiveFile]] = WeakValueDictionary()
@@ -67,13 +68,9 @@ forks.in_child(_files.clear)
 def archive_file(cluster: Cluster, state_dir: str | None) -> ArchiveFile:
     """Return the file in `state_dir`, or else in the cluster's directory, or else in the temporary directory."""
     directory = state_dir
-    try:
+    with suppress(ConfigError, UnsupportedOperationError):  # the cluster is remote or read-only
         directory = directory or admin_of(cluster).streams_path()
-        if state_dir is None and is_temporary(directory):
-            directory = None  # that of ":memory:" is in memory
-    except (ConfigError, UnsupportedOperationError):
-        pass  # the cluster is remote or read-only
-    return _files.get(directory) or _files.setdefault(directory, ArchiveFile(cluster, directory))
+    return _files.get(directory) or _files.setdefault(directory, ArchiveFile(directory))
 
 
 class WindowArchive:

@@ -10,7 +10,7 @@ import streamlog
 from streamlog.streams.running import writers
 from tests.sql.persistent.workers import chained_queries as clicks
 from tests.streams.remedies.shop import follows
-from tests.streams.scenes import HOUR, KEYS, START, send, warned, written
+from tests.streams.scenes import HOUR, KEYS, START, send, written
 from tests.support.waiting import until
 
 
@@ -60,7 +60,7 @@ def table_query_stopped(shop, driven):
     assert sorted((key, row["n"]) for key, row in written(cluster, "priced") if row["price"] == 5) == sales
 
 
-@follows("[upstream-query-not-visible]")
+@follows()
 def writer_not_visible(shop, stopped):
     kafka = pytest.importorskip("confluent_kafka.admin", reason="needs the extra `kafka`")
 
@@ -94,8 +94,9 @@ def writer_not_visible(shop, stopped):
         port=0, users=users, super_users=["admin"], allow_everyone_if_no_acl_found=True
     ) as listener:
         allow_describe("admin")  # a resource that has an ACL is closed to all other users
-        clicks.send(served, "web", 0, 10), write(clicks.WEB), count()
-        assert clicks.MOBILE in shop.warning("upstream-query-not-visible")
+        clicks.send(served, "web", 0, 10), write(clicks.WEB)
+        message = shop.error(count)
+        assert clicks.MOBILE in message and "Allow Describe" in message
         allow_describe("app")
         clicks.send(served, "web", 10, 600), clicks.send(served, "mobile", 0, 600), write(clicks.WEB), count()
-    assert "upstream-query-not-visible" not in warned() and clicks.total(served) == 2 * 540
+    assert clicks.total(served) == 2 * 540

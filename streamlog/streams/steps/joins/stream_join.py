@@ -324,7 +324,8 @@ class StreamJoin:
         self._report_late(batch, late, self._buffer.next_now_ms)
 
     def _report_late(self, batch: JoinBatch, indexes: list[int], now_ms: int) -> None:
-        keys, timestamps, values, order = ([column[at] for at in indexes] for column in batch[1:5])
+        columns: list[list[Any]] = [[column[at] for at in indexes] for column in batch[1:5]]
+        keys, timestamps, values, order = columns
         report_late_rows(self._task, self._node, now_ms, RowBatch(keys, values, None, timestamps, order))
 
 
