@@ -132,7 +132,7 @@ def _compare_definitions(
         is_extended=change.is_extended and has_same_rows,
         offers_accept=change.can_accept and can_work and (change.is_safe or not follows),
         grace_ms=sum(_graces(new_last[2] or "")) - sum(_graces(old_last[2] or "")),
-        kept_ms=int(min(_keeps(before.arguments), default=0)),
+        kept_ms=FOREVER if before.is_lasting else int(min(_keeps(before.arguments), default=0)),
         evicted_ms=longest_retention_ms(before),
     )
 
