@@ -38,10 +38,10 @@ def shop(cluster, windows, is_moved=False, emit="updates"):
 @each_route
 @each_order
 def test_evicted_window_that_is_not_rebuilt_stays_closed(cluster, windows, is_moved, runs_first):
-    sell(cluster, range(10)), shop(cluster, windows(), is_moved).run(stop_at_end=True)
+    sell(cluster, range(10)), shop(cluster, windows(keep="1d"), is_moved).run(stop_at_end=True)
     before = written(cluster, "out")
     expire(cluster, "sales", START + 5 * DAY)
-    app = shop(cluster, windows(grace="8d"), is_moved)
+    app = shop(cluster, windows(grace="8d", keep="1d"), is_moved)
     if runs_first:
         app.run(stop_at_end=True)
     app.accept("sales"), app.reset("totals", publish=True)
@@ -54,7 +54,7 @@ def test_evicted_window_that_is_not_rebuilt_stays_closed(cluster, windows, is_mo
 @each_route
 @pytest.mark.parametrize("rebuilds", [False, True])
 def test_longer_retention_does_not_reopen_it(cluster, is_moved, rebuilds):
-    sell(cluster, range(10)), shop(cluster, tumbling("1d"), is_moved).run(stop_at_end=True)
+    sell(cluster, range(10)), shop(cluster, tumbling("1d", keep="1d"), is_moved).run(stop_at_end=True)
     expire(cluster, "sales", START + 5 * DAY)
     app = shop(cluster, tumbling("1d", grace="8d", keep="60d"), is_moved)
     if rebuilds:
