@@ -13,7 +13,6 @@ from tests.laws.instalments import COLUMNS, CUTS, READERS, STRETCHES, check_inst
 
 ABOUT_TYPES = (
     "[file-misread]",
-    "[unread-sql-warnings]",
     "[column-became-text]",
     "[dates-compared-as-text]",
     "[numbers-ordered-as-text]",

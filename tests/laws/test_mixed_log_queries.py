@@ -242,21 +242,6 @@ def test_nested_field_with_a_dot(cluster):
     assert result(cluster, "SELECT user.id, user FROM mixed WHERE user.id = 3") == ([(3, '{"id":3}')], [])
 
 
-@pytest.mark.parametrize(("first", "second"), [("access", "python"), ("access", "json"), ("json", "access")])
-def test_advice_for_a_persistent_star(cluster, first, second, warned):
-    write_after(cluster, first, *map(LAYOUTS[second], range(LINES)))
-    own = "status" if first == "access" else "level"
-    cluster.sql(f"CREATE STREAM own AS SELECT * FROM mixed WHERE {own} IS NOT NULL")
-    cluster.sql("CREATE STREAM whole AS SELECT *, value FROM mixed")
-    assert len(cluster.sql("SELECT rowoffset FROM own")) == 2_400
-    assert LAYOUTS[second](0) in [row.value for row in cluster.sql("SELECT value FROM whole")]
-    assert not warned.take()
-    cluster.sql("CREATE STREAM copy AS SELECT * FROM mixed")
-    cluster.sql("SELECT * FROM copy")
-    [warning] = warned.take()
-    assert "star-omits-field" in warning and "add value" in warning
-
-
 def test_text_lines_among_the_records_of_a_pattern_get_no_warning(cluster):
     write_after(cluster, lambda n: '{"time": "2026-01-05T09:00:00", "status": 502}', LAYOUTS["python"](0))
     assert result(cluster, "SELECT COUNT(*) FROM mixed WHERE status >= 500") == ([(2_400,)], [])

@@ -69,7 +69,7 @@ def test_a_value_does_not_depend_on_its_block(cluster):
     declare(cluster, "s", "id INT, hours DOUBLE, x ANY", b'{"id":1,"x":10}', b'{"id":2}')
     spread(cluster, "s", b'{"id":3,"hours":7.5,"x":10.5}', b'{"id":4,"x":1.5}')
     query = "SELECT id, COALESCE(hours, 1) / 2 AS half, COALESCE(x, 1) / 4 AS share FROM s"
-    expected = [(1, 0.5, 2), (2, 0.5, 0), (3, 3.75, 2.625), (4, 0.5, 0.375)]
+    expected = [(1, 0.5, 2.5), (2, 0.5, 0.25), (3, 3.75, 2.625), (4, 0.5, 0.375)]
     assert both_ways(cluster, query) == expected
     assert [rows(cluster, f"{query} WHERE id = {id}")[0] for id in range(1, 5)] == expected
 
@@ -96,13 +96,13 @@ def test_range_frame_of_long_decimals(cluster):
         ("ARRAY<STRUCT<N INTEGER>>", b'[{"n":2.0}]', b'[{"n":2.75}]'),
     ],
 )
-def test_a_declared_type_that_changes_a_value_warns(cluster, type, exact, inexact):
+def test_a_declared_type_that_would_change_a_value_sets_it_aside(cluster, type, exact, inexact):
     declare(cluster, "s", f"x {type}", *[b'{"x":%b}' % exact] * 2)
     cluster.sql("CREATE STREAM kept AS SELECT x, 1 AS one FROM s")
     assert warnings(cluster, "SELECT x FROM s") == warnings(cluster, "SELECT x FROM kept") == ""
     spread(cluster, "s", b'{"x":%b}' % inexact)
-    for name in ("s", "kept"):
-        assert f"1 value changed in column x {type} of s" in warnings(cluster, f"SELECT x FROM {name}")
+    assert "would be rounded or truncated" in warnings(cluster, "SELECT x FROM kept")
+    assert len(set(map(repr, rows(cluster, "SELECT x FROM s")))) == 2
 
 
 def test_insert_that_rounds_warns(cluster):

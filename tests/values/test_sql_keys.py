@@ -59,19 +59,21 @@ def test_join_of_different_structs_needs_a_cast(cluster):
 
 
 @pytest.mark.parametrize("kind", ["STREAM", "TABLE"])
-def test_json_columns_are_inferred_after_those_of_a_registered_key(cluster, caplog, kind):
+def test_json_columns_are_inferred_after_those_of_a_registered_key(cluster, kind):
     keys = serde.avro(record(field("id", "long")))
     send(cluster, "t", "json", {"ID": 1, "n": 1, "tags": {"a": [1]}}, key={"id": 1}, key_serializer=keys)
     cluster.sql(f"CREATE {kind} s WITH (kafka_topic='t', key_format='AVRO', value_format='JSON')")
     send(cluster, "t", "json", {"n": 2.5}, key={"id": 2}, key_serializer=keys)
     assert rows(cluster, "SELECT * FROM s ORDER BY id") == [(1, 1, {"a": [1]}), (2, 2.5, None)]
-    assert "only the columns of its key" not in caplog.text
 
 
-def test_registered_key_without_json_objects_warns(cluster, caplog):
+def test_registered_key_without_json_objects_needs_columns(cluster):
     send(cluster, "t", "str", "text", key="a", key_serializer=serde.avro('"string"'))
-    cluster.sql("CREATE STREAM s WITH (kafka_topic='t', key_format='AVRO')")
-    assert "s has only the columns of its key" in caplog.text and "[only-key-columns]" in caplog.text
+    with pytest.raises(SqlError, match=r"list them, as in .* or set value_format='NONE'"):
+        cluster.sql("CREATE STREAM s WITH (kafka_topic='t', key_format='AVRO')")
+    cluster.sql("CREATE STREAM s (total INT) WITH (kafka_topic='t', key_format='AVRO')")
+    cluster.sql("CREATE STREAM bare WITH (kafka_topic='t', key_format='AVRO', value_format='NONE')")
+    assert (len(rows(cluster, "SELECT * FROM s")[0]), rows(cluster, "SELECT * FROM bare")) == (2, [("a",)])
 
 
 def test_struct_fields_that_differ_only_in_case_keep_their_values(cluster):

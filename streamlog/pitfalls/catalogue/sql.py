@@ -6,12 +6,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
-        "unread-sql-warnings",
-        "A SQL result may be incomplete, for example after a failed cast, and the program did not read its warnings.",
-        "Correct the statement or the data, use TRY_CAST where NULL is expected, or check `rows.warnings`.",
-        "result",
-    ),
-    Pitfall(
         "ksqldb-dialect",
         "A query in ksqlDB's dialect ignores records or changes values as ksqlDB does, so it differs from its SELECT.",
         "For the result of the SELECT, repeat the query with `CREATE OR REPLACE` and `WITH (semantics='standard')`.",
@@ -27,11 +21,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A join looks up numbers or bytes in a table whose key has the type ANY, and matches only keys that are "
         "spelled alike.",
         "Declare the type of the table's key.",
-    ),
-    Pitfall(
-        "only-key-columns",
-        "A stream or table gets only the columns of its registered key, because its topic has no JSON objects yet.",
-        "List the other columns, as in (n INT).",
     ),
     Pitfall(
         "replaced-table-keeps-rows",
@@ -50,26 +39,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Results whose input has been deleted are then lost.",
     ),
     Pitfall(
-        "query-rounds-values",
-        "A persistent query rounds or truncates values to the type that their column had when it was created.",
-        "Once the column has a wider type, repeat the query with `CREATE OR REPLACE` and `WITH (on_change='rebuild')`.",
-    ),
-    Pitfall(
         "query-drops-zones",
         "A query writes aware times to a declared topic without their zones, as it does in keys.",
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
-    ),
-    Pitfall(
-        "window-bound-in-utc",
-        "Windows have a time zone, but a query takes or compares the date of their bound in UTC.",
-        "Compare the window's bound itself with a string that has the offset, or that ends in Z if you mean UTC. "
-        "Take its date after `CONVERT_TZ`.",
-    ),
-    Pitfall(
-        "star-omits-field",
-        "The input of a persistent `SELECT *` has gained a field, which its results lack.",
-        "To include it in later results, repeat the statement with CREATE OR REPLACE. To leave it out, list "
-        "the columns instead of `*`.",
     ),
     Pitfall(
         "stream-topic-has-rows",

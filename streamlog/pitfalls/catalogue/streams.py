@@ -39,11 +39,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Compare their values with `rekey(lambda key, _: key, "json", with_key=True)`.',
     ),
     Pitfall(
-        "decimals-read-as-text",
-        "A JSON Schema stores decimals as strings, so steps compare them and compute with them as text.",
-        "Read them with `serde.json_schema(Class)`, or convert them with `Decimal()`.",
-    ),
-    Pitfall(
         "input-subject-reused",
         "The registry denies an application its own subject, so changed values use the subject of the input.",
         "Allow the registry's user to register the application's subject.",
@@ -66,18 +61,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "or drop those records on purpose with `filter(~col.id.is_null())`.",
     ),
     Pitfall(
-        "event-time-in-seconds",
-        "Event times fall in 1970, because they are in seconds instead of milliseconds.",
-        "Multiply them by 1000, as in `timestamp=col.time * 1000`, or in SQL in a stream of their own.",
-    ),
-    Pitfall(
-        "naive-event-time",
-        "Event times without a zone are read as UTC, so local times can fall into the wrong day of windows that "
-        "have a time zone.",
-        "Give them their zone, even if it is UTC, as in `timestamp=lambda event: "
-        "event.time.replace(tzinfo=ZoneInfo(ZONE))`. Parse strings with `datetime.fromisoformat` first.",
-    ),
-    Pitfall(
         "store-key-split",
         "A store of `process` has a separate value for one key in each of several partitions.",
         "Call `rekey(...)` before `process`, so that the records have the key under which they are stored.",
@@ -91,11 +74,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "dates-compared-as-text",
         'Strings of dates that are not ISO 8601 are sorted and compared as text: "12/01/2025" after "01/25/2026".',
         "Convert the dates with `datetime.strptime`, or in SQL with a call such as `PARSE_DATE(day, 'MM/dd/yyyy')`.",
-    ),
-    Pitfall(
-        "table-rows-undecodable",
-        "A table is restored without the records of its topic that cannot be decoded.",
-        "Correct the table's `value=` format, or write those keys again.",
     ),
     Pitfall(
         "store-starts-empty",
@@ -141,12 +119,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A resent dead letter reaches steps, or a group after a reset, that have already processed its original.",
         "To count it once, call `app.reset(store, publish=True)` for each store that it reaches, or `REBUILD`"
         " the query. Events that were written twice remain. Replay a group under a new name.",
-    ),
-    Pitfall(
-        "incomparable-value",
-        "A minimum or maximum discards a key's first value, because later values cannot be compared with it.",
-        'Convert the values, as in `max_(lambda row: float(row["price"]))`, so that `on_error` handles the '
-        "bad ones.",
     ),
     Pitfall(
         "stream-input-compacted",

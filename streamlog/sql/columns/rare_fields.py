@@ -49,6 +49,7 @@ def with_rare_fields(
     text: str, query: syntax.Query, topics: Sequence[TopicSource], plan: Callable[[], T]
 ) -> T:
     """Call `plan`, and repeat that for as long as more records of the query's topics could resolve its error."""
+    find_hidden_fields(query, topics)
     while True:
         try:
             return with_file_types(query, lambda: topics, plan)
@@ -60,6 +61,15 @@ def with_rare_fields(
                 is_changed = sum(topic.look_at_all() for topic in topics) > 0
             if not is_changed:
                 raise
+
+
+def find_hidden_fields(query: syntax.Query, topics: Sequence[TopicSource]) -> bool:
+    """Search for the fields that replace pseudo-columns of a query, such as `value`. Return whether any was found."""
+    names = sorted({part.name.lower() for part in parts_of(query) if isinstance(part, syntax.Name)})
+    hidden = [(topic, name) for topic in topics for name in names if topic.may_hide_field(name)]
+    for topic, name in hidden:
+        find_field(topic, name)
+    return not all(topic.may_hide_field(name) for topic, name in hidden)
 
 
 def find_unknown_column(

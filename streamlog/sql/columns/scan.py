@@ -192,7 +192,9 @@ class Scan:
         topic = self.topic
         times = self._ranges["timestamp"]
         if topic.current_rows is not None:
-            yield from topic.current_rows
+            for part in topic.current_rows:
+                topic.find_hidden_fields(part)
+                yield part
             return
         partitions = [
             TopicPartition(topic.name, number)
@@ -207,6 +209,7 @@ class Scan:
         with closing(self._polled(partitions, fields)) as polled:
             parts = topic.without_copies(topic.with_later_rows(polled, fields), fields)
             for part in parts if self._history is None else self._history.inspected(parts):
+                topic.find_hidden_fields(part)
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):

@@ -50,7 +50,7 @@ from streamlog.sql import provenance
 from streamlog.sql.conversions import CHANGED, TRY_CAST, is_strict, reject, report_nulls
 from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
-from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
+from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, check_unit, check_zone, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
 from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.formats.log_values import JsonLogValues, LineValues, json_lines, nested_json
@@ -70,7 +70,7 @@ from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.for_sql.deployment import read_committed
 from streamlog.streams.for_sql.programs import AnyStream, SourceNode
-from streamlog.streams.for_sql.rows import Format, TimeRule, check_unit, col, described, format_of
+from streamlog.streams.for_sql.rows import Format, TimeRule, col, described, format_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -162,6 +162,8 @@ class TopicSource:
         self.reading = reading
         self.check_times: Callable[[Columns], None] | None = None
         """A check of the event times in each batch that is decoded."""
+        self.zoned_time: tuple[EventTime, str] | None = None
+        """The column that feeds windows with a time zone, and that zone."""
         self.check_keys: Callable[[list[bytes | None]], None] | None = None
         """A check of the keys in each batch of a persistent or push query."""
         self.log_checks: LogChecks | None = None
@@ -212,6 +214,8 @@ class TopicSource:
         self._added_columns = AddedColumns(self._source_tables)
         self._is_stored = is_stored
         self._warnings = SampleWarnings()
+        self._hidden_fields: dict[str, Columns | None] = {}
+        """The pseudo-columns in use that a field may replace, each with a record that has that field."""
         self.registered: SchemaSample | None = None
         """The registered data in the sample, or None if there can be none."""
         if layout is None and cluster is not None and may_have_schemas(cluster):
@@ -390,7 +394,10 @@ class TopicSource:
                 if self._added_columns:
                     fields.add("headers")
             elif (field := self._field(name)) is not None:
-                fields |= {field, "value"} if self._may_hide_field(name) else {field}
+                fields.add(field)
+                if self.may_hide_field(hidden := name.removesuffix(LINE_SUFFIX)):
+                    fields.add("value")
+                    self._hidden_fields.setdefault(hidden, None)
                 if field in self._parts_with_schemas:
                     fields.add("headers")
         return fields
@@ -402,10 +409,32 @@ class TopicSource:
         has_keys = self.has_registered_keys or getattr(keys, "registered", None) is not None
         return ["key"] * has_keys + ["value"] * self._layout.values.has_schemas
 
-    def _may_hide_field(self, name: str) -> bool:
+    def may_hide_field(self, name: str) -> bool:
         """Return whether a pseudo-column would have been replaced by a field that the sample missed."""
         is_open = self.is_sample and not self._is_stored and bool(self.inferred_fields)
         return is_open and name in OVERRIDABLE and name in self._pseudo
+
+    def find_hidden_fields(self, part: Columns) -> None:
+        """Look for a record that has a field with the name of a pseudo-column that the query uses."""
+        names = [name for name, example in self._hidden_fields.items() if example is None]
+        data = b"".join(filter(None, part.values or ())) if names else b""
+        for name in names:
+            spellings = [
+                field for field in (name, name.title(), name.upper()) if f'"{field}"'.encode() in data
+            ]
+            decoder = JsonValues(dict.fromkeys(spellings, UNKNOWN))
+            for column in decoder.read(part, spellings, ignore_losses) if spellings else ():
+                if (
+                    row := next((row for row, cell in enumerate(column) if cell is not None), None)
+                ) is not None:
+                    self._hidden_fields[name] = part.between(row, row + 1)
+
+    def add_hidden_fields(self) -> bool:
+        """Let the fields that `find_hidden_fields` has found replace their pseudo-columns. Return whether any did."""
+        examples = [example for example in self._hidden_fields.values() if example is not None]
+        if examples:
+            self._hidden_fields.clear()
+        return bool(examples) and self.widen(examples)
 
     # -- key lookups -------------------------------------------------------------------------------------
 
@@ -640,7 +669,13 @@ class TopicSource:
         """
         fields = self._fields(names) - {"offset", "partition"}
         are_current = read is not None and self.current_rows is not None  # a scan reads those
-        select = self._rows if self.is_table and not (follows or are_current) else self._timed_parts
+        source = self
+        if self.event_time is not None and "timestamp" not in fields and not self.is_ksqldb:
+            source = copy(
+                self
+            )  # A query that does not use the event time also gets the records that lack one.
+            source.event_time = None
+        select = source._rows if self.is_table and not (follows or are_current) else source._timed_parts
         for part in select(fields, read or partial(self._parts, follows=follows)):
             yield len(part), self.block(part, names)
         provenance.announce(None)
@@ -652,12 +687,22 @@ class TopicSource:
             expired = replica_of(self.cluster, self.name).limits.expired_times()
         fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 or expired else set())
         fields |= {"headers"} if "key" in self._parts_with_schemas else set()
-        parts = self._timed_parts(fields, read, keeps_timestamps=True)
+        # Only the latest record of a key needs a valid event time, unless the others are skipped without one.
+        is_checked = self.event_time is not None and is_strict()
+        time_fields = self._fields([self._time_column(self.event_time)]) if self.event_time else set()
+        parts = (
+            read(fields | time_fields | {"timestamp"})
+            if is_checked
+            else self._timed_parts(fields, read, keeps_timestamps=True)
+        )
         if (table := self.captured_table()) is not None:
             parts = captured_rows(self.declared_name, table, self.partitions, parts)
         for part in latest_records(self.name, self.partitions, parts, self._identities, expired):
             if self.event_time is not None:
-                part = replace(part, timestamps=self._times(self.event_time, part)[1])
+                given, times = self._times(self.event_time, part)
+                if None in times:
+                    self._check_time(self._time_column(self.event_time), part, times.index(None), given)
+                part = replace(part, timestamps=times)
             yield part
 
     def _identities(self, part: Columns) -> list[bytes | None] | None:
@@ -698,7 +743,7 @@ class TopicSource:
 
     def records(self) -> Iterator[Columns]:
         """Return all raw records, including tombstones."""
-        return self._timed_parts({"key", "value", "timestamp", "headers"}, self._parts)
+        return self._timed_parts({"key", "value", "timestamp", "headers"}, self._parts, skips=True)
 
     def _parts(self, fields: set[str], count: int | None = None, follows: bool = False) -> Iterator[Columns]:
         parts = self._polled(fields, count, follows)
@@ -755,8 +800,10 @@ class TopicSource:
 
     # -- event time --------------------------------------------------------------------------------------
 
-    def _timed_parts(self, fields: set[str], read: Read, keeps_timestamps: bool = False) -> Iterator[Columns]:
-        """Read records. With event time, omit those that have none, and by default replace the timestamps."""
+    def _timed_parts(
+        self, fields: set[str], read: Read, keeps_timestamps: bool = False, skips: bool = False
+    ) -> Iterator[Columns]:
+        """Read records. With event time, reject or omit those that have none, and by default replace the timestamps."""
         if self.event_time is None:
             yield from read(fields)
             return
@@ -766,10 +813,26 @@ class TopicSource:
             part = part if keeps_timestamps else replace(part, timestamps=times)
             if None in times:
                 invalid = [index for index, time in enumerate(times) if time is None]
+                if not skips:
+                    self._check_time(name, part, invalid[0], given)
                 self._report(part, f"the timestamp column {name} (the records are skipped)", invalid, given)
                 part = selected_records(part, [time is not None for time in times])
             if len(part):
                 yield part
+
+    def _check_time(self, name: str, part: Columns, index: int, given: Column) -> None:
+        """Raise SqlError for a record without a valid event time, unless such records are skipped."""
+        if is_strict():
+            advice = "To omit such records, create a stream without `timestamp`, and filter that in the query"
+            position = self.name, part.partition, part.offsets[index]
+            reject(
+                f"the timestamp column {name}",
+                1,
+                given[index],
+                position,
+                "is not a time from 1970 to 9999",
+                advice,
+            )
 
     def _time_column(self, event_time: EventTime) -> str:
         name = event_time.column
@@ -784,7 +847,7 @@ class TopicSource:
         else:  # The topic had no such field when its columns were inferred.
             (given,) = JsonValues({name: UNKNOWN}, True, True).read(part, [name], ignore_losses)
         times = milliseconds(given, event_time.pattern)
-        check_unit(f"topic {self.name!r}", times)
+        check_unit(given, times)
         if self.is_table and None in times:  # A tombstone has no value to read the time from.
             records = zip(times, part.timestamps or (), part.values or (), strict=True)
             times = [written if time is None and value is None else time for time, written, value in records]
@@ -808,10 +871,6 @@ class TopicSource:
             for index in indexes:
                 column[index] = loss.as_written(given[index])
         for name in () if self.is_declared or part.partition == NO_PARTITION else names:
-            if self._may_hide_field(name):
-                self._warnings.check_hidden_field(name, part)
-            elif name == "value" + LINE_SUFFIX and self._may_hide_field("value"):
-                self._warnings.check_hidden_field("value", part)
             if others := [other for other in self._spellings.get(name.lower(), ()) if other not in names]:
                 self._warnings.check_spellings(name, others, block[name], part)
         provenance.announce(
@@ -859,6 +918,8 @@ class TopicSource:
                 block[name] = self.registered.keys(part, self._is_stored)
             else:
                 block[name] = metadata_column(original, _RECORD_FIELDS[name])
+        if self.zoned_time is not None:
+            check_zone(block.get(self._time_column(self.zoned_time[0]), ()), *self.zoned_time)
         return block
 
     def _self_contained(self, part: Columns) -> Columns:

@@ -1,6 +1,6 @@
 """The window table functions TUMBLE, HOP and SESSION, which add the bounds of each row's windows as columns.
 
-A row is repeated for each of its windows, and omitted if it has no valid time.
+A row is repeated for each of its windows, and omitted if its time is NULL.
 """
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from typing import Any, Final
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, QueryInput
 from streamlog.sql.columns.sort import keys_of
-from streamlog.sql.formats.event_time import milliseconds
+from streamlog.sql.formats.event_time import check_unit, milliseconds
+from streamlog.sql.functions.fitting import reject_value
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import ANY, TIMESTAMP, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
-from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, check_unit, has_none
+from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, has_none
 
 BOUNDS: Final = ("window_start", "window_end", "window_time")
 """The start, the exclusive end, and the last millisecond of a window, as timestamps."""
@@ -31,6 +32,16 @@ def check_time(text: str, time: syntax.Expression, rows: ExpressionEvaluator) ->
     if type.name not in _TIME_TYPES:
         message = f"the time of a window must be a TIMESTAMP or a number of milliseconds, not {type}"
         raise error_at(text, time.at, time.width, message)
+
+
+def window_times(column: Column) -> list[Any]:
+    """Convert the times of windows to milliseconds. A NULL stays None, and any other invalid time is rejected."""
+    times = milliseconds(column)
+    check_unit(column, times)
+    for value, time_ms in zip(column, times, strict=True) if has_none(times) else ():
+        if time_ms is None and value is not None:
+            reject_value("the time of a window", value, "is not a time from 1970 to 9999")
+    return times
 
 
 def window_starts(times: Column, window: syntax.Window) -> tuple[list[int] | None, list[int]]:
@@ -108,8 +119,7 @@ class WindowTable:
         window = self._window
         step = max(1, _WINDOWED_ROWS_MAX * (window.advance_ms or window.size_ms) // window.size_ms)
         for count, block in blocks:
-            times = milliseconds(self._rows.compute(self._time, block, count))
-            check_unit("a window table function", times)
+            times = window_times(self._rows.compute(self._time, block, count))
             for first in range(0, count, step):
                 rows, starts = window_starts(times[first : first + step], window)
                 yield (
@@ -127,8 +137,7 @@ class WindowTable:
                 whole.setdefault(name, []).extend(column)
         if not total:
             return
-        times = milliseconds(self._rows.compute(self._time, whole, total))
-        check_unit("a window table function", times)
+        times = window_times(self._rows.compute(self._time, whole, total))
         keys = keys_of(
             [self._rows.compute(expression, whole, total) for expression in self._window.partition_by], total
         )

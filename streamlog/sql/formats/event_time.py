@@ -1,11 +1,12 @@
 """Read event time from a column, as declared by `WITH (timestamp='column', timestamp_format='...')`.
 
-Pull, push and persistent queries share this conversion, and all of them skip a record that has no valid time.
+Pull, push and persistent queries share this conversion.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -13,16 +14,29 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from streamlog._native import speedups
-from streamlog.errors import InvalidTimestampError
+from streamlog.errors import InvalidTimestampError, SqlError
+from streamlog.errors.schemas import as_mistake
+from streamlog.sql.conversions import is_strict
 from streamlog.sql.functions.date_patterns import java_parse
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.for_sql.rows import LAST_MS, EventTimes, TimeRule, has_none, types_in
+from streamlog.streams.for_sql.rows import (
+    LAST_MS,
+    EventTimes,
+    TimeRule,
+    first_in_seconds,
+    first_without_zone,
+    has_none,
+    in_seconds,
+    types_in,
+    without_zone,
+)
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
 
 _MS = timedelta(milliseconds=1)
+_ZONE_IN_PATTERN = re.compile("[XxZzVO]")
 _epoch_ms = getattr(speedups, "epoch_ms", None)
 ReadTimes = Callable[["Columns"], tuple[Column, list[Any]]]
 """Returns the values of the time column, and each record's event time or None."""
@@ -50,6 +64,33 @@ def milliseconds(column: Column, pattern: str | None = None) -> list[Any]:
         text: _milliseconds(text, pattern) for text in {value for value in column if type(value) is str}
     }
     return [parsed[value] if type(value) is str else _milliseconds(value, pattern) for value in column]
+
+
+def check_unit(given: Column, times: Sequence[int | None]) -> None:
+    """Raise SqlError, as a mistake that ends a persistent query, if a number is a time in seconds."""
+    if (index := first_in_seconds(given, times)) is not None and is_strict():
+        advice = (
+            "Multiply it by 1000: declare the source without `timestamp`, and select the product AS ms into a stream "
+            "WITH (timestamp='ms'). Give a time in early 1970 as a TIMESTAMP"
+        )
+        raise as_mistake(SqlError(f"{in_seconds(given[index])}. {advice}"))
+
+
+def check_zone(given: Column, event_time: EventTime, zone: str) -> None:
+    """Raise SqlError like `check_unit` if a string without a zone is the time of windows in that zone."""
+    strings = [value for value in given if type(value) is str]
+    if event_time.pattern is not None:
+        times = (
+            [] if _ZONE_IN_PATTERN.search(event_time.pattern) else milliseconds(strings, event_time.pattern)
+        )
+        strings = [str(EPOCH + time_ms * _MS) for time_ms in set(times) - {None}]
+    if (index := first_without_zone(strings, zone)) is not None and is_strict():
+        time = "FROM_UNIXTIME(rowtime)" if event_time.pattern else f"CAST({event_time.column} AS TIMESTAMP)"
+        advice = (
+            f"A TIMESTAMP is in UTC, so select {time} AS utc into a stream WITH (timestamp='utc'). For local times, "
+            f"select CONVERT_TZ({time}, '{zone}', 'UTC') AS utc"
+        )
+        raise as_mistake(SqlError(f"{without_zone(strings[index], zone)}. {advice}"))
 
 
 def _milliseconds(value: SqlValue, pattern: str | None) -> int | None:

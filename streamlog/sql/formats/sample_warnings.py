@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING
 from streamlog.client.rows import ResultWarning
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.formats.value_formats import JsonValues
-from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
@@ -24,27 +22,6 @@ class SampleWarnings:
     def __init__(self) -> None:
         self._reported: set[str] = set()
 
-    def check_hidden_field(self, name: str, part: Columns) -> None:
-        """Warn if a record has a JSON field with the name of a pseudo-column that the query uses."""
-        if name in self._reported:
-            return
-        data = b"".join(filter(None, part.values or ()))
-        fields = [
-            spelling for spelling in (name, name.title(), name.upper()) if f'"{spelling}"'.encode() in data
-        ]
-        if not fields:
-            return
-        decoder = JsonValues(dict.fromkeys(fields, UNKNOWN))
-        for field, column in zip(fields, decoder.read(part, fields, lambda *_: None), strict=True):
-            index = next((index for index, value in enumerate(column) if value is not None), None)
-            if index is not None:
-                problem = (
-                    f"{name} refers to the record's {name}, not to the field {field!r}, which the first records "
-                    f"lack; write rowvalue['{field}'] for the field"
-                )
-                self._warn(name, problem, part, index, "")
-                return
-
     def check_spellings(self, name: str, others: list[str], column: Column, part: Columns) -> None:
         """Warn if a record lacks a column, but has one of `others`, whose names differ from it only in case."""
         if name in self._reported or None not in column:
@@ -55,11 +32,11 @@ class SampleWarnings:
                     problem = (
                         f'{name} is NULL in rows that spell it {other}; write COALESCE("{name}", "{other}")'
                     )
-                    self._warn(name, problem, part, index, "")
+                    self._warn(name, problem, part, index)
                     return
 
-    def _warn(self, name: str, problem: str, part: Columns, index: int, example: str) -> None:
+    def _warn(self, name: str, problem: str, part: Columns, index: int) -> None:
         self._reported.add(name)
         offset = part.offsets[index]
         where = f"first at offset {offset} of {part.topic}, partition {part.partition}"
-        warn([ResultWarning(f"{problem} ({where}{example})", 1, part.topic, part.partition, offset)])
+        warn([ResultWarning(f"{problem} ({where})", 1, part.topic, part.partition, offset)])

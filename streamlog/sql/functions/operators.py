@@ -52,10 +52,11 @@ def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
     return left, right
 
 
-def _report_invalid_time(operation: str, left: SqlValue, right: SqlValue) -> None:
-    """Count the string operand that could not be converted to a date or time, if there is one."""
-    if isinstance(left, str) or isinstance(right, str):
-        report_nulls(f"{operation} with a date or time", 1, left if isinstance(left, str) else right)
+def _reject_invalid_time(left: SqlValue, right: SqlValue) -> None:
+    """Reject the string operand that could not be converted to a date or time, if there is one."""
+    if isinstance(text := left if isinstance(left, str) else right, str):
+        check_date_format(text)
+        reject_value("arithmetic with a date or time", text, "is not a date or time")
 
 
 def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlValue, SqlValue], bool | None]:
@@ -63,7 +64,7 @@ def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlVa
         try:
             return compare(*_comparable(left, right))
         except ValueError:
-            _report_invalid_time("a comparison", left, right)
+            report_nulls("a comparison with a date or time", 1, left if isinstance(left, str) else right)
         except (TypeError, OverflowError):
             pass  # Undeclared columns can hold incomparable values.
         return None
@@ -82,9 +83,12 @@ def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValu
         try:
             return bool(compare(*_comparable(left, right)))
         except (TypeError, ValueError, OverflowError):
-            if isinstance(left, _NUMBERS) or isinstance(right, _NUMBERS):
-                return _numbers(left, right, compare, "a comparison")  # type: ignore[no-any-return]
-        value, other = (right, left) if isinstance(right, str) else (left, right)
+            has_date = isinstance(left, date) or isinstance(right, date)
+        if not has_date and (isinstance(left, _NUMBERS) or isinstance(right, _NUMBERS)):
+            return _numbers(left, right, compare, "a comparison")  # type: ignore[no-any-return]
+        value, other = (right, left) if isinstance(right, str) or isinstance(left, date) else (left, right)
+        if has_date and isinstance(value, str):
+            check_date_format(value)
         reject_value("a comparison", value, f"cannot be compared with {other!r:.60}")
         return None
 
@@ -92,10 +96,10 @@ def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValu
 
 
 def check_date_format(text: str) -> None:
-    """Raise SqlError if a string that is ordered against an ISO 8601 date is a date in another format."""
+    """Raise SqlError if a string that meets an ISO 8601 date is a date in another format."""
     if is_non_iso_date(text) and is_strict():
         advice = "Convert it with PARSE_DATE or PARSE_TIMESTAMP, as in PARSE_DATE(day, 'MM/dd/yyyy')"
-        reject_value("a comparison", text, "is not an ISO 8601 date, so it has no order with one", advice)
+        reject_value("a date", text, "is not in ISO 8601 format, as the other operand is", advice)
 
 
 def equal_doubles(left: SqlValue, right: SqlValue) -> bool:
@@ -151,7 +155,7 @@ def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
         if isinstance(left, Months) and isinstance(right, Months):
             return Months(left.count + sign * right.count)
     except (ValueError, OverflowError):
-        _report_invalid_time("arithmetic", left, right)
+        _reject_invalid_time(left, right)
         return None
     return _numbers(left, right, operator.add if sign > 0 else operator.sub)
 
@@ -162,7 +166,7 @@ def _apart(left: SqlValue, right: SqlValue) -> timedelta | int | None:
         first = to_moment(left)
         other = to_moment(right)
     except (ValueError, TypeError, OverflowError):
-        _report_invalid_time("arithmetic", left, right)
+        _reject_invalid_time(left, right)
         return None
     if isinstance(first, datetime) or isinstance(other, datetime):
         return to_timestamp(first) - to_timestamp(other)

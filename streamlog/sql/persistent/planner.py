@@ -21,7 +21,7 @@ from streamlog.sql.columns.counted_casts import tried_columns
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.columns.zoned_windows import event_time_check
+from streamlog.sql.columns.zoned_windows import zoned_event_time
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -222,8 +222,7 @@ class Planner:
         apply_output_types(topic, query, before if is_stored else None)
         if query is not None and "TRY_CAST" in text.upper():
             topic.tried_columns = tried_columns(text, query)
-        if query is not None and (check := event_time_check(self._cluster, query, topic.event_time)):
-            topic.check_times = None if self.feeding([source.name]) else check  # queries write times in UTC
+        topic.zoned_time = None if query is None else zoned_event_time(query, topic.event_time)
         return known, topic
 
     def is_ksqldb(self, entry: CatalogueEntry) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
@@ -54,16 +53,15 @@ def check_mixed_zones(topic: TopicSource, query: syntax.Query) -> None:
     # A query that chooses by file either reads one log, or converts each in its own way.
     chooses_files = any(name.name.lower() == "headers" for name in columns_in(choices))
     if uses > shown and not chooses_files and topic.log_checks is not None:
-        topic.check_times = _MixedZones(topic.name, query, topic.check_times).check
+        topic.check_times = _MixedZones(topic.name, query).check
 
 
 class _MixedZones:
     """A check of a sample of each batch. It does nothing on a machine whose local time is UTC."""
 
-    def __init__(self, topic: str, query: syntax.Query, then: Callable[[Columns], None] | None) -> None:
+    def __init__(self, topic: str, query: syntax.Query) -> None:
         self._topic = topic
         self._sampler = LineSampler(query)
-        self._then = then
         self._is_active = any(
             epoch_ms(day) != epoch_ms(day, is_local=True)
             for day in (datetime(2026, 1, 1), datetime(2026, 7, 1))
@@ -72,8 +70,6 @@ class _MixedZones:
         self._has_text = False
 
     def check(self, part: Columns) -> None:
-        if self._then is not None:
-            self._then(part)
         if not self._is_active:
             return
         if (

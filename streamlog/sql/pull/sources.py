@@ -29,6 +29,7 @@ from streamlog.sql.columns.ranges import END
 from streamlog.sql.columns.rare_fields import (
     NewFields,
     find_field,
+    find_hidden_fields,
     find_other_spellings,
     find_unknown_column,
     has_star,
@@ -168,6 +169,7 @@ class Statement:
         self._shared: dict[tuple[str, int], SharedRows] = {}
         self._now: dict[str, Any] = {}
         self._traits = PLAIN
+        self._has_new_columns = False
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
 
@@ -182,7 +184,13 @@ class Statement:
 
     def answer(self, question: PullQuery) -> ColumnarResult:
         """Execute the plan that `validated` has returned."""
-        return declared_answer(question, self._traits)
+        try:
+            return declared_answer(question, self._traits)
+        except SqlError:  # As in SUM(value), the query may mean a field that the sample lacked.
+            if not find_hidden_fields(self._query, self._topics()):
+                raise
+        self._has_new_columns = True
+        return self.answer(self.validated())
 
     def _new_plan(self) -> PullQuery:
         self._new_fields = []
@@ -194,7 +202,9 @@ class Statement:
 
     def add_new_fields(self) -> bool:
         """Add what the last execution found beyond the samples, and return whether any columns changed."""
-        return any([field.add_to_topic() for field in self._new_fields])  # noqa: C419 (each call is needed)
+        changes = [field.add_to_topic() for field in self._new_fields]
+        changes += [topic.add_hidden_fields() for topic in self._topics()]
+        return any(changes) or self._has_new_columns
 
     def checked(self, result: ColumnarResult) -> ColumnarResult:
         """Return the final result, and warn if `*` has omitted columns of the log lines in it."""
@@ -217,6 +227,8 @@ class Statement:
 
     def _infer_more(self) -> bool:
         """Read the records that could make the statement valid, and return whether to plan again."""
+        if find_hidden_fields(self._query, self._topics()):
+            return True
         self._is_dry_run = True
         self._shared = {}
         try:

@@ -13,7 +13,7 @@ from streamlog.sql.lexer import error_at, words_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options
 from streamlog.sql.persistent.catalogue.declarations import declared
-from streamlog.sql.statements.definitions import done, find_declared, warn_of_added_columns
+from streamlog.sql.statements.definitions import done, find_declared
 from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
@@ -41,8 +41,7 @@ def alter(context: Context, text: str, part: ScriptStatement, parameters: Parame
     (parsed,) = parse(create)
     assert isinstance(parsed, syntax.Create)
     check_options(create, parsed, declared(create, parsed, entry.key_forms.is_plain))
-    context.catalogue.put(name, altered := replace(entry, create=create))
-    warn_of_added_columns(context, entry, altered)
+    context.catalogue.put(name, replace(entry, create=create))
     return done(f"altered {before.kind.lower()} {name}")
 
 

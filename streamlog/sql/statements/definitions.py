@@ -28,6 +28,7 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration, declare
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
+from streamlog.sql.persistent.catalogue.later_fields import LaterFields, later_fields_of, starred_source
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
@@ -39,7 +40,6 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.upgrade.steps import upgraded
-from streamlog.sql.persistent.workers.dropped_fields import selects_all, warn_of_dropped
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import VERSION
@@ -93,7 +93,6 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     if known.kind == "TABLE" and known.retention_ms is None and before is None:
         _check_rows_stay(context, text, made, entry)
     context.catalogue.put(made.name, entry)
-    warn_of_added_columns(context, before, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
@@ -170,6 +169,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         is_ksqldb=persistent.is_ksqldb,
         skip_idle_partitions=before.skip_idle_partitions if before and skips_idle is None else skips_idle,
         target_class=known.target_class,
+        later_fields=_later_fields(context, text, made, before, known),
     )
     if before is not None:
         entry.key_forms, entry.inferred_types = before.key_forms, before.inferred_types
@@ -224,6 +224,24 @@ def _result(
     return written, known
 
 
+def _later_fields(
+    context: Context, text: str, made: syntax.CreateAs, before: CatalogueEntry | None, known: Declaration
+) -> LaterFields | None:
+    """Return the fields that a query's `*` passes on. Raise SqlError if there are no records to infer it from."""
+    if (node := starred_source(made.query)) is None or not node.name:
+        return None
+    source = context.planner.source(text, node)
+    is_untyped = not source.has_value_format or (source.reading is not None and source.reading.has_plain_rows)
+    if before is None and is_untyped and not source.value_columns and not source.first_stored("value"):
+        message = (
+            f"the columns of * cannot be inferred, because topic {source.name!r} has no records; list them first, "
+            f"as in CREATE STREAM {node.name} (id INT), or select value"
+        )
+        raise error_at(text, node.at, node.width, message)
+    has_objects = known.value_format == "JSON" and known.is_wrapped and known.target_class is None
+    return later_fields_of(source) if has_objects else None
+
+
 def _needs_key_copies(persistent: Continuous, keys: list[str], options: dict[str, Any]) -> bool:
     """Return whether the JSON values must repeat a declared time, because a key does not keep its zone."""
     is_free = options.keys().isdisjoint(("key_in_value", "wrap_single_value", "format", "value_format"))
@@ -259,9 +277,7 @@ def _start(
         entry.earlier_rules = [] if replacement.rebuilds else replacement.earlier_rules
         entry.has_earlier_rows = replacement.keeps_earlier_rows
     context.catch_up_queries.note_history(entry)
-    before = context.catalogue.find(entry.name)
     context.catalogue.put(entry.name, entry)
-    warn_of_added_columns(context, before, entry)
     context.workers.start([entry])
     if made.kind == "TABLE" and (lookups := context.planner.lookups(entry)):
         sentences.append(f"It looks up {', '.join(sorted(lookups))} once for each record")
@@ -302,16 +318,6 @@ def warn_if_different(entry: CatalogueEntry, query: str, remedy: str | None = No
     if not any(_is_star(item.expression) for item in selected) and fingerprint(stored) != fingerprint(given):
         message = f"it keeps its stored query, which differs from this statement: {entry.query:.300}"
         pitfalls.warn("query-differs", f"query {entry.name}", message, count=0, remedy=remedy)
-
-
-def warn_of_added_columns(context: Context, before: CatalogueEntry | None, after: CatalogueEntry) -> None:
-    """Warn of the queries that select all columns of a stream or table that has gained some."""
-    old = before.declared.order if before is not None and before.create else ()
-    added = [name for name in after.declared.order if name.upper() not in map(str.upper, old)]
-    for other in context.catalogue.entries().values() if old and added else ():
-        sources = sources_of(query_of(other)) if other.query else ()
-        if any(source.name.upper() == after.name.upper() for source in sources) and selects_all(other, old):
-            warn_of_dropped(other.name, after.declared.topic, added)
 
 
 def _is_star(expression: syntax.Expression) -> bool:

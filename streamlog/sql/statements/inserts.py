@@ -19,12 +19,11 @@ from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.errors import SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
-from streamlog.sql.columns.zoned_windows import note_utc_times
 from streamlog.sql.conversions import CHANGED, report_nulls
 from streamlog.sql.formats.column_decoders import from_number
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
-from streamlog.sql.functions.zone_marks import has_marks, marking_zones, with_zones
+from streamlog.sql.functions.zone_marks import marking_zones, with_zones
 from streamlog.sql.lexer import error_at, quoted
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
@@ -101,7 +100,7 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
             f"{made.name} has the columns {', '.join(types)}; name each at most once",
         )
     encode, keys = target.encoder(), target.keys.names
-    records, utc_columns = [], set[str]()
+    records = []
     for parameters, row in product(batch, made.rows):
         with marking_zones():
             values, timestamp = _row(text, target, names, row, parameters)
@@ -111,8 +110,6 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
         cells: Column = [values.get(name) for name in target.value_names]
         if declared is not None and not target.writes_numbers:
             cells = with_zones(cells)
-        elif has_marks(cells):
-            utc_columns.update(name for name in target.value_names if has_marks([values.get(name)]))
         (data,) = encode([[cell] for cell in cells], 1)
         if fitted is not None:
             try:
@@ -122,7 +119,6 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
                 raise error_at(text, row[0].at, row[0].width, str(error)) from None
         check_fits(context.cluster, target.topic, len(key or b"") + len(data or b""))
         records.append((key, data, timestamp))
-    note_utc_times(context.cluster, target.topic, utc_columns)
     with (
         explaining_sizes(context.cluster),
         internal_producer(context.cluster, **any_size(context.cluster)) as producer,

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
-from streamlog.errors import IncompatibleSchemaError, SerializationError
+from streamlog.errors import IncompatibleSchemaError, SerializationError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at, quoted, words_of
@@ -61,7 +60,7 @@ def with_schema_columns(
         added += [f"{quoted(name)} {type_text(type)}{role}" for name, type in new.items()]
     if not added:
         return text, made, written
-    if not columns and _format(options, "value") is None:
+    if not columns and _format(options, "value") is None and options.get("value_format") != "NONE":
         added += _inferred_columns(context, made.name, topic, taken)
     written = _with_columns(written, ", ".join(added), has_list=made.columns is not None)
     (statement,) = parse(written)
@@ -85,10 +84,10 @@ def _inferred_columns(context: Context, name: str, topic: str, taken: Collection
     """Return the definitions of a topic's JSON fields. Once a stream has key columns, no others are inferred."""
     fields = context.planner.topic(topic).inferred_fields if topic in context.cluster.topics else {}
     if not fields:
-        message = (
-            f"{name} has only the columns of its key, because there are no JSON objects to infer others from"
+        raise SqlError(
+            f"the value columns of {name} cannot be inferred, because topic {topic!r} has no JSON objects; "
+            "list them, as in (total INT), or set value_format='NONE'"
         )
-        pitfalls.warn("only-key-columns", f"topic {topic!r}", message, count=0)
     new = {field.upper(): field for field in fields if field.upper() not in taken}
     return [f"{quoted(field)} {type_text(fields[field])}" for field in new.values()]
 

@@ -8,9 +8,11 @@ from streamlog.streams.rows.event_time import (
     EventTimes,
     TimeRule,
     as_local,
-    check_unit,
-    check_zone,
+    first_in_seconds,
+    first_without_zone,
     format_time,
+    in_seconds,
+    without_zone,
 )
 from streamlog.streams.rows.expressions import ColumnFunction, Expression, Selector, col
 from streamlog.streams.rows.formats import Bytes, Format, PlainRow, format_of, json_column, written_keys

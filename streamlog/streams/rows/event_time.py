@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date, datetime, timedelta
@@ -9,11 +10,10 @@ from operator import sub
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from streamlog import pitfalls
 from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError, InvalidTimestampError
 from streamlog.streams.rows.async_calls import resolved
-from streamlog.streams.rows.batch import types_in
+from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
 from streamlog.values.zones import zone_of
@@ -27,6 +27,7 @@ LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""
 _SECONDS: Final = range(1_000_000_000, 4_000_000_000)
 """The years 2001 to 2096 in seconds, which as milliseconds are a few weeks of early 1970."""
+_ends_with_zone: Final = re.compile(r".*:\d\d[.,\d]* ?(Z|[-+][\d:]+)").fullmatch
 _ALLOWED: Final = "milliseconds since the epoch, an ISO 8601 string or a datetime"
 
 
@@ -62,14 +63,33 @@ class TimeRule:
         """Return the event times of some records."""
         errors: dict[int, Exception] = {}
         times: list[Any] = list(columns.timestamps or ())
-        if self._column is not None:
-            times = self._select(self._column, columns.values or [], errors)
-            if self.window_zone is not None:
-                check_zone(columns.topic, times[:1] + times[-1:], self.window_zone)
-        self.check_all(times, errors, columns.timestamps or [], wall_ms)
-        if self._column is not None:
-            check_unit(f"topic {columns.topic!r}", times)
+        if self._column is None:
+            self.check_all(times, errors, columns.timestamps or [], wall_ms)
+        else:
+            given = self._select(self._column, columns.values or [], errors)
+            times = list(given)
+            self.check_all(times, errors, columns.timestamps or [], wall_ms)
+            for index, error in self._mistakes(given, times):
+                times[index], errors[index] = -1, error
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
+
+    def _mistakes(self, given: list[Value], times: list[int]) -> Iterator[tuple[int, Exception]]:
+        """Yield the index and the error of the first time in seconds, and of the first one without a needed zone."""
+        if (index := first_in_seconds(given, times)) is not None:
+            advice = (
+                "Multiply it by 1000, as in timestamp=col.at * 1000. Give a time in early 1970 as a datetime"
+            )
+            yield index, InvalidTimestampError(f"{in_seconds(given[index])}. {advice}", is_mistake=True)
+        if (
+            self.window_zone is not None
+            and (index := first_without_zone(given, self.window_zone)) is not None
+        ):
+            advice = (
+                "Give it a zone, even UTC, as in timestamp=lambda value: datetime.fromisoformat(value['at'])"
+                f".replace(tzinfo=ZoneInfo({self.window_zone!r}))"
+            )
+            message = f"{without_zone(given[index], self.window_zone)}. {advice}"
+            yield index, InvalidTimestampError(message, is_mistake=True)
 
     def check_all(
         self, times: list[Any], errors: dict[int, Exception], timestamps: Sequence[int], wall_ms: int
@@ -135,14 +155,21 @@ def format_time(time_ms: int) -> str:
     return f"{EPOCH + timedelta(milliseconds=min(time_ms, LAST_MS)):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def check_unit(subject: str, times: Sequence[int | None]) -> None:
-    """Warn if the first and the last of some event times look like seconds since the epoch."""
-    if times and (first := times[0] or 0) in _SECONDS and (times[-1] or first) in _SECONDS:
-        message = (
-            f"the event time {first} is read as milliseconds, which is {EPOCH + timedelta(milliseconds=first):%Y-%m-%d}, "
-            f"so windows are 1,000 times too long. In seconds, it is {EPOCH + timedelta(seconds=first):%Y-%m-%d}"
-        )
-        pitfalls.warn("event-time-in-seconds", subject, message, count=0)
+def first_in_seconds(given: Sequence[object], times: Sequence[int | None]) -> int | None:
+    """Return the index of the first number that is a time in seconds. `times` has the values as milliseconds."""
+    if not times or (not has_none(times) and min(times) >= _SECONDS.stop):  # type: ignore[type-var,operator]
+        return None
+    pairs = enumerate(zip(given, times, strict=True))
+    return next(
+        (at for at, (value, ms) in pairs if ms and ms in _SECONDS and not isinstance(value, (str, date))),
+        None,
+    )
+
+
+def in_seconds(value: Any) -> str:
+    """Describe an event time that `first_in_seconds` has found."""
+    as_ms, as_seconds = EPOCH + timedelta(milliseconds=int(value)), EPOCH + timedelta(seconds=int(value))
+    return f"the event time {value} is {as_seconds:%Y-%m-%d} in seconds, but is read as milliseconds: {as_ms:%Y-%m-%d}"
 
 
 def as_local(value: object, zone: str) -> datetime | None:
@@ -155,14 +182,18 @@ def as_local(value: object, zone: str) -> datetime | None:
     return None
 
 
-def check_zone(topic: str, times: Sequence[object], zone: str, remedy: str | None = None) -> None:
-    """Warn if a sample of the event times for windows in a time zone has one without a zone."""
-    for local in filter(None, [as_local(time, zone) for time in times]):
-        message = (
-            f"the event time {local.replace(tzinfo=None)} has no zone and is read as UTC, but its windows are in "
-            f"{zone}. As a local time, it is {local.isoformat()}"
-        )
-        pitfalls.warn("naive-event-time", f"topic {topic!r}", message, count=0, remedy=remedy)
+def first_without_zone(times: Sequence[object], zone: str) -> int | None:
+    """Return the index of the first string or `datetime` that is another instant in `zone` than in UTC."""
+    for index, time in enumerate(times) if types_in(times) != {int} else ():
+        has_zone = _ends_with_zone(time) if isinstance(time, str) else getattr(time, "tzinfo", None)
+        if not has_zone and as_local(time, zone):
+            return index
+    return None
+
+
+def without_zone(value: object, zone: str) -> str:
+    """Describe an event time that `first_without_zone` has found."""
+    return f"the event time {str(value)!r:.60} has no zone, so it may be in UTC or in {zone}, which its windows use"
 
 
 def _identity_of(function: Any) -> object:

@@ -89,7 +89,8 @@ def test_expression_result(expression, expected):
 
 
 UNDECLARED = [
-    ("s + 1", None), ("s * 2", None), ("s > 1", None), ("s = 1", False), ("n / 2", 3), ("d / 8", 0), ("s || n", "Ann7"),
+    ("s + 1", None), ("s * 2", None), ("s > 1", None), ("s = 1", False), ("n / 2", 3.5), ("d / 8", 0.5),
+    ("s || n", "Ann7"),
     ("s % 2", None), ("-s", None), ("NOT s", None),
 ]  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""A result reports how many values a cast or a decoder turned into NULL, and where the first one is."""
+"""In ksqlDB's dialect, a result reports how many values a cast or a decoder turned into NULL, and where."""
 
 from __future__ import annotations
 
@@ -14,6 +14,12 @@ from tests.sql.typed_records import memory_cluster, write
 def cluster():
     with memory_cluster() as cluster:
         yield cluster
+
+
+def declare(cluster, name, declaration="", option=""):
+    columns, _, options = declaration.removesuffix(")" if "WITH" in declaration else "").partition(" WITH (")
+    format = "" if "format" in options else "value_format='JSON'"
+    cluster.sql(f"CREATE STREAM {name} {columns} WITH ({', '.join(filter(None, (format, options, option)))})")
 
 
 def reports(cluster, query):
@@ -39,11 +45,13 @@ def test_casts(cluster, query, expected):
     write(
         cluster, "t", *[json.dumps({"n": n, "s": s}) for n, s in enumerate(["2026", "-", None, "-", "1,200"])]
     )
+    declare(cluster, "t")
     assert reports(cluster, query) == expected
 
 
 def test_message_names_the_cast_and_the_value(cluster):
     write(cluster, "t", '{"s":"1"}', '{"s":"one"}')
+    declare(cluster, "t")
     (warning,) = cluster.sql("SELECT CAST(s AS INT) FROM t").warnings
     assert all(part in str(warning) for part in ("1 value", "CAST(s AS INTEGER)", "offset 1 of t", "'one'"))
 
@@ -67,7 +75,7 @@ def test_message_names_the_cast_and_the_value(cluster):
 )
 def test_decoding(cluster, declaration, good, bad):
     write(cluster, "t", good, good, bad, good, bad, None)
-    cluster.sql(f"CREATE STREAM t {declaration}")
+    declare(cluster, "t", declaration)
     assert reports(cluster, "SELECT v FROM t") == [(2, 2)]
     assert reports(cluster, "SELECT v FROM t UNION ALL SELECT v FROM t") == [(2, 2)]
 
@@ -77,14 +85,20 @@ def test_counts_add_up_over_blocks_and_partitions(cluster):
     with cluster.producer() as producer:
         for number in range(30_000):
             producer.send("t", b'{"s":"x"}' if number % 100 > 97 else b'{"s":"1"}', partition=number % 2)
-    cluster.sql("CREATE STREAM typed (s INT) WITH (kafka_topic='t')")
+    declare(cluster, "t")
+    declare(cluster, "typed", "(s INT)", "kafka_topic='t'")
     assert reports(cluster, "SELECT SUM(CAST(s AS INT)) FROM t") == [(600, 49)]
     assert reports(cluster, "SELECT SUM(s) FROM typed") == [(600, 49)]
 
 
 def test_persistent_queries_report_through_their_results(cluster):
-    cluster.sql(
-        "CREATE STREAM t (n INT, s STRING); CREATE STREAM u AS SELECT CAST(s AS INT) AS x FROM t WHERE n > 0"
-    )
+    declare(cluster, "t", "(n INT, s STRING)")
+    cluster.sql("CREATE STREAM u AS SELECT CAST(s AS INT) AS x FROM t WHERE n > 0")
     write(cluster, "t", '{"n":0,"s":"-"}', '{"n":"x","s":"1"}', '{"n":1,"s":"-"}')
     assert sorted(reports(cluster, "SELECT * FROM u")) == [(1, 1), (1, 2)]
+
+
+def test_warnings_are_logged_without_being_read(cluster, caplog):
+    write(cluster, "t", '{"n":1}', '{"n":2}', "{broken")
+    cluster.sql("SELECT SUM(n) FROM t")
+    assert "'SELECT SUM(n) FROM t': 1 value became NULL" in caplog.text

@@ -48,7 +48,7 @@ def large(monkeypatch):
         ("SELECT MAX(error)\nFROM (SELECT * FROM pings)\nWHERE escaped IS NULL", "disk"),
         ("SELECT (SELECT MAX(error) FROM pings)", "disk"),
         ("SELECT error FROM (SELECT 'disk' AS d) JOIN pings p ON p.error = d", "disk"),
-        ("SELECT host FROM pings WHERE host > 5", 7),
+        ("SELECT host FROM pings WHERE host = 7", 7),
     ],
 )
 def test_rare_field_is_found(cluster, large, query, expected):

@@ -1,4 +1,4 @@
-"""Records that contradict the inferred columns give the right result or a warning."""
+"""Records that contradict the inferred columns give the right result or an error."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from streamlog.errors import SqlError
 from streamlog.files.column_types import HEADER
 from streamlog.sql.columns import topic_source
 from tests.sql.typed_records import memory_cluster, rows, write
@@ -26,13 +27,18 @@ def write_cells(cluster, type, *cells):
 
 
 @pytest.mark.parametrize("field", ["value", "key", "headers", "Key"])
-def test_late_field_that_a_pseudo_column_hides_gets_a_warning(cluster, field):
-    write(cluster, "t", *['{"n":1}'] * SAMPLE, json.dumps({"n": 2, field: 5}))
-    result = cluster.sql(f"SELECT n FROM t WHERE {field} IS NOT NULL")
-    [warning] = result.warnings
-    assert (warning.offset, f"rowvalue['{field}']" in warning.message) == (SAMPLE, True)
-    result = cluster.sql(f"SELECT n FROM t WHERE rowvalue['{field}'] = 5")
-    assert ([row.n for row in result], list(result.warnings)) == ([2], [])
+@pytest.mark.parametrize("count", [1, SAMPLE], ids=["in the sample", "after the sample"])
+def test_field_replaces_a_pseudo_column_wherever_it_first_occurs(cluster, field, count):
+    write(cluster, "t", *[("k", '{"n":1}')] * count, ("k", json.dumps({"n": 2, field: 5})))
+    for number, (query, expected) in enumerate(
+        [
+            (f"SELECT n FROM t WHERE {field} IS NOT NULL", 2),
+            (f"SELECT n FROM t WHERE {field} = 5", 2),
+            (f"SELECT {field} + 1 AS n FROM t WHERE {field} > 0", 6),
+        ]
+    ):
+        cluster.sql(f"CREATE STREAM kept{number} AS {query}")
+        assert rows(cluster, query) == rows(cluster, f"SELECT n FROM kept{number}") == [(expected,)]
 
 
 def test_nested_field_or_string_is_not_a_hidden_field(cluster):
@@ -44,11 +50,26 @@ def test_nested_field_or_string_is_not_a_hidden_field(cluster):
 def test_string_among_numbers_is_named(cluster, count):
     write_cells(cluster, "integer", "9", *["10"] * (count - 1))
     write_cells(cluster, "string", "approx. 12")
-    for query, expected in [("MAX(x) FROM t", 10), ("COUNT(*) FROM t WHERE x < 10", 1)]:
-        result = cluster.sql(f"SELECT {query}")
-        assert list(map(tuple, result)) == [(expected,)]
-        assert result.warnings[0].offset == count
-        assert all(part in result.warnings[0].message for part in ("column x", "'approx. 12'", "TRY_CAST"))
+    for query in (
+        "MAX(x) FROM t",
+        "COUNT(*) FROM t WHERE x < 10",
+        "COUNT(*) FROM t WHERE x < '10'",
+        "ROUND(x) FROM t",
+    ):
+        with pytest.raises(SqlError, match=f"'approx. 12' at offset {count} .* TRY_CAST"):
+            cluster.sql(f"SELECT {query}")
+    assert rows(cluster, "SELECT MAX(TRY_CAST(x AS INT)), COUNT(x) FROM t") == [(10, count + 1)]
+    cluster.sql("CREATE TABLE totals AS SELECT SUM(x) AS total FROM t")
+    assert rows(cluster, "SELECT total FROM totals") == [(10 * count - 1,)]
+    assert len(list(cluster.topic("totals-dead-letters").read())) == 1
+
+
+@pytest.mark.parametrize("query", ["MIN(x) FROM t", "x FROM t WHERE x > '2026-01-01'", "YEAR(x) FROM t"])
+def test_string_among_dates_is_named(cluster, query):
+    write_cells(cluster, "date", "2026-01-05", "2026-01-06")
+    write_cells(cluster, "string", "soon")
+    with pytest.raises(SqlError, match="'soon' at offset 2"):
+        cluster.sql(f"SELECT {query}")
 
 
 @pytest.mark.parametrize("count", [2, SAMPLE], ids=["in the sample", "after the sample"])

@@ -9,7 +9,7 @@ from tests.sql.typed_records import both_ways
 
 
 @pytest.mark.parametrize("kind", ["STREAM", "TABLE"])
-def test_decimal_sum_beyond_its_type_is_exact_until_it_is_read(cluster, kind):
+def test_decimal_sum_beyond_its_type_is_exact(cluster, kind):
     key, large = "PRIMARY KEY" if kind == "TABLE" else "KEY", 9 * 10**19
     cluster.sql(f"""
         CREATE {kind} wide{kind} (id INT {key}, g INT, m DECIMAL(38, 18)) WITH (partitions=2);
@@ -17,7 +17,7 @@ def test_decimal_sum_beyond_its_type_is_exact_until_it_is_read(cluster, kind):
         CREATE TABLE total{kind} AS SELECT g, SUM(m) AS total, SUM(m) > 0 AS is_positive FROM wide{kind} GROUP BY g
     """)
     result = cluster.sql(f"SELECT total, is_positive FROM total{kind}")
-    assert tuple(result[0]) == (None, True) and "became NULL in column total" in result.warnings[0].message
+    assert tuple(result[0]) == (2 * large, True) and not result.warnings
 
 
 @pytest.mark.parametrize(

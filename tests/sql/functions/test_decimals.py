@@ -94,7 +94,7 @@ def test_equal_decimals_form_one_group(cluster):
 @pytest.mark.parametrize("type", ["INT", "DECIMAL(9, 2)"])
 @pytest.mark.parametrize("text", ["1e999999999", "NaN", "Infinity"])
 def test_cast_of_a_number_out_of_range_is_null(cluster, text, type):
-    assert rows(cluster, f"SELECT CAST('{text}' AS {type})") == [(None,)]
+    assert rows(cluster, f"SELECT TRY_CAST('{text}' AS {type})") == [(None,)]
 
 
 def test_invalid_precision_is_rejected(cluster):

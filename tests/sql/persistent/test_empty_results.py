@@ -80,10 +80,6 @@ def test_having_a_count_of_one_writes_the_first_of_all_duplicates(cluster):
             "table-records-without-keys",
         ),
         (
-            "CREATE STREAM rows_ (at BIGINT) WITH (timestamp='at'); SELECT rowtime FROM rows_",
-            "event-time-in-seconds",
-        ),
-        (
             "CREATE STREAM rows_ (id INT, ms BIGINT) WITH (timestamp='ms'); CREATE TABLE counts AS SELECT id, "
             "COUNT(*) AS n FROM rows_ WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY id EMIT FINAL; SELECT * FROM counts",
             "results-held-back",

@@ -145,7 +145,7 @@ def test_user_defined_function_does_not_replace_an_aggregate(cluster, monkeypatc
 
 def test_suggested_calls_are_valid(cluster):
     assert not [name for name in EQUIVALENTS if registry.built_in_name(name) or name in AGGREGATES]
-    row = "SELECT NOW() AS time, CURRENT_DATE AS day, '1' AS text, 1 AS x, 1 AS ms, ARRAY[1] AS items"
+    row = "SELECT NOW() AS time, CURRENT_DATE AS day, CAST(NULL AS STRING) AS text, 1 AS x, 1 AS ms, ARRAY[1] AS items"
     for calls in set(EQUIVALENTS.values()):
         assert len(cluster.sql(f"SELECT {calls.replace(' or ', ', ')} FROM ({row})")) == 1
 

@@ -90,11 +90,11 @@ def test_growing_aggregates_keep_their_order_across_blocks(cluster):
 @pytest.mark.parametrize(
     "query",
     [
-        "SELECT COUNT(CAST(p.host AS INT)) FROM hosts h JOIN pings p ON h.host = p.host",
-        "SELECT COUNT(n) FROM (SELECT EXPLODE(ARRAY[CAST(host AS INT)]) AS n FROM pings)",
+        "SELECT COUNT(PARSE_DATE(p.host, 'yyyy')) FROM hosts h JOIN pings p ON h.host = p.host",
+        "SELECT COUNT(n) FROM (SELECT EXPLODE(ARRAY[PARSE_DATE(host, 'yyyy')]) AS n FROM pings)",
     ],
 )
-def test_failed_casts_are_counted_in_buffered_and_split_blocks(cluster, query):
+def test_failed_conversions_are_counted_in_buffered_and_split_blocks(cluster, query):
     assert [warning.count for warning in cluster.sql(query).warnings] == [RECORDS]
 
 

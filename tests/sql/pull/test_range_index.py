@@ -84,6 +84,8 @@ def test_index_loses_no_pair_of_mixed_types(condition, monkeypatch):
     query = f"SELECT a.id, b.id FROM a JOIN b ON {condition}"
     with memory_cluster() as cluster:
         fill(cluster, **topics)
+        for name in topics:  # In ksqlDB's dialect, values that cannot be compared are no error.
+            cluster.sql(f"CREATE STREAM {name} WITH (value_format='JSON')")
         searched = sorted(rows(cluster, query))
         monkeypatch.setattr(range_index, "FEW_ROWS", 100)
         assert searched == sorted(rows(cluster, query))

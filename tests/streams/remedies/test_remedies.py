@@ -12,7 +12,6 @@ from tests.streams.remedies import (  # noqa: F401 (they register the scenarios)
     applications,
     chains,
     findings,
-    local_times,
     lookups,
     operations,
     queries,

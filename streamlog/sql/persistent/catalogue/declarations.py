@@ -34,6 +34,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.class_records import TargetClass
 from streamlog.sql.persistent.catalogue.described import BinaryValues
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
+from streamlog.sql.persistent.catalogue.later_fields import LaterFields
 from streamlog.sql.persistent.catalogue.options import (
     SCHEMA_TYPES,
     delimiter_of,
@@ -99,6 +100,8 @@ class Declaration(msgspec.Struct, frozen=True):
     """See `CatalogueEntry.versions`."""
     target_class: TargetClass | None = None
     """See `CatalogueEntry.target_class`."""
+    later_fields: LaterFields | None = None
+    """See `CatalogueEntry.later_fields`."""
     cluster: Cluster | None = None
     """The cluster whose registry the formats use; see `bound`."""
 

@@ -29,6 +29,7 @@ from streamlog.sql.persistent.catalogue.class_records import TargetClass
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.earlier_entries import restate
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
+from streamlog.sql.persistent.catalogue.later_fields import LaterFields
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, QueryOptions
 from streamlog.sql.semantics import VERSION, VERSIONS
@@ -98,6 +99,8 @@ class CatalogueEntry(msgspec.Struct):
     """The rules of an earlier version that can have affected its rows, until it is rebuilt."""
     inferred_types: dict[str, str] = {}
     """The type that the query gives to each column, in uppercase, that an earlier version declared with another."""
+    later_fields: LaterFields | None = None
+    """The fields that the query's `*` passes on in addition to its columns."""
 
     @property
     def is_outdated(self) -> bool:
@@ -126,6 +129,7 @@ class CatalogueEntry(msgspec.Struct):
             is_result=bool(self.query),
             versions=self.versions,
             target_class=self.target_class,
+            later_fields=self.later_fields,
         )
         if (
             self.query and known.kind == "TABLE" and known.keys.format == "KAFKA"

@@ -25,11 +25,12 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, Stre
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import ALL, VALUES, AnyStream, Node, upstream_of
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
-from streamlog.streams.for_sql.steps import converted
+from streamlog.streams.for_sql.steps import batches, converted
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime
     from streamlog.sql.persistent.catalogue.declarations import Declaration
+    from streamlog.sql.persistent.catalogue.later_fields import LaterFields
     from streamlog.streams.for_sql.programs import Batch, Task
 
 
@@ -129,6 +130,8 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
         sets_time: Whether the target's timestamp column, if any, becomes the timestamp of the records.
     """
     keys = target.keys
+    if target.later_fields is not None:
+        results = _with_later_fields(results, target.later_fields, target.order)
     if keys.needs_conversion and keys.format != EITHER and not has_final_keys:
         results = _with_raw_keys(results).process(key_converter(keys.as_plain(), keys), value="bytes")
     if sets_time and target.event_time is not None:
@@ -139,6 +142,21 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
     keeps_keys = target.target_class is None or target.target_class.keeps_keys
     records = ClassRecords(results.program.cluster, target.topic, target.types, keeps_keys)
     (_as_declared(results, records) if records.declarations else results).to(target.topic)
+
+
+def _with_later_fields(results: AnyStream, later: LaterFields, columns: Sequence[str]) -> AnyStream:
+    """Add the fields that `*` did not know to each result, from the record that it comes from."""
+    merge = later.merger(columns)
+
+    @read_only
+    def add_later_fields(batch: Batch) -> list[Any]:
+        records = [
+            part.values[at] if part.values and part.topic == later.topic else None
+            for part, at in batch.read_from
+        ]
+        return merge(records, batch.records)
+
+    return batches(results, add_later_fields, "bytes", is_by_row=True)
 
 
 def _as_declared(results: AnyStream, records: ClassRecords) -> AnyStream:

@@ -21,7 +21,6 @@ from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogE
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
-from streamlog.sql.persistent.workers.dropped_fields import DroppedFields
 from streamlog.sql.persistent.workers.dropped_zones import DroppedZones
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.missing_columns import MissingColumns
@@ -113,7 +112,6 @@ class QueryWorker(QueryHooks):
     def __init__(self, context: Context, entry: CatalogueEntry, revision: int) -> None:
         super().__init__(context, entry.name)
         self.entry, self.revision = entry, revision
-        self._dropped_fields = DroppedFields(entry)
         self._missing_columns = MissingColumns(context.cluster, entry)
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
         self._runtime = runtime_of(context.cluster)
@@ -154,7 +152,6 @@ class QueryWorker(QueryHooks):
         self.assignments += 1
 
     def on_read(self, columns: Columns) -> None:
-        self._dropped_fields.check(columns)
         self._dropped_zones.check(columns)
         self._missing_columns.check(columns)
 
