@@ -124,7 +124,7 @@ def scaled_like(value: Any, model: Any) -> Any:
 
 
 def omitted_default(key: Any, stored: Any) -> str | None:
-    """Return a dataclass field of a key that has a default, and that the JSON value of a stored key lacks."""
+    """Return a dataclass field of a key that the JSON value of a stored key lacks, unless its default is None."""
     if isinstance(key, (tuple, list)) and isinstance(stored, list):
         return next(filter(None, map(omitted_default, key, stored)), None)
     if not isinstance(stored, dict):
@@ -134,7 +134,8 @@ def omitted_default(key: Any, stored: Any) -> str | None:
         names = declared_fields(cls, DATACLASS_WITH_PSEUDO_FIELDS)
         key = {name: item for name, item in getattr(key, "__dict__", {}).items() if name in names}
         for name in key:
-            if name not in stored and getattr(cls, name, None) is not None:
+            is_required = not hasattr(cls, name) and stored.keys() < key.keys()
+            if name not in stored and (is_required or getattr(cls, name, None) is not None):
                 return f"{cls.__name__}.{name}"
     return omitted_default(list(key.values()), [stored.get(name) for name in key])
 

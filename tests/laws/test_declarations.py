@@ -391,17 +391,6 @@ def test_one_plain_key_among_quoted_ones_shows_that_they_are_text(cluster):
     cluster.declare_topic("items", key=str, value=A)
 
 
-@cells(limit={"time": {"retention_ms": "30d"}, "size": {"retention_ms": -1, "retention_bytes": 10**9}})
-def test_table_that_expires_is_noticed(cluster, warned, limit):
-    for name in "items", "intended", "compacted":
-        cluster.create_topic(name, partitions=2, **limit)
-    declare(cluster, A, table=True)
-    assert "[table-topic-expires]" in warned.take()[0]
-    declare(cluster, A, "intended", table=True, **limit)
-    cluster.topic("compacted").alter_config(cleanup_policy="compact")
-    declare(cluster, A, "compacted", table=True)
-
-
 @cells(is_altered={"declared": False, "altered": True}, where=lambda backend, **names: backend != "kafka")
 def test_retention_that_is_added_to_a_table_expires_rows(cluster, is_altered):
     def declare_sessions(**options):

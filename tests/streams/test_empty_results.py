@@ -99,17 +99,6 @@ def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, 
     assert warned() == ["records-without-keys"] * warns
 
 
-@pytest.mark.parametrize(("policy", "expected"), [("delete", ["table-topic-expires"]), ("compact", [])])
-def test_global_table_on_an_expiring_topic_is_reported(cluster, policy, expected):
-    cluster.alter_config({"log.retention.ms": "7d"})
-    cluster.create_topic("countries", cleanup_policy=policy, retention_ms="7d")
-    send(cluster, "orders", [])
-    app = Streams(cluster, "shop")
-    app.stream("orders").join(app.global_table("countries")).to("taxed")
-    app.run(stop_at_end=True)
-    assert warned() == expected
-
-
 @pytest.mark.parametrize(("factor", "expected"), [(1, ["event-time-in-seconds"]), (1000, [])])
 def test_event_time_in_seconds_is_reported(cluster, factor, expected):
     send(cluster, "clicks", [{"user": "a", "time": 1_760_000_000.5}], "user")

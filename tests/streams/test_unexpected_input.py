@@ -53,7 +53,7 @@ def test_bad_value_does_not_displace_good_ones(cluster, values, expected, letter
 
 @pytest.mark.parametrize(
     ("keys", "method", "expected"),
-    [("aaaa", "stream", ["stream-input-compacted"]), ("bcde", "stream", []), ("aaaa", "table", [])],
+    [("aaaa", "stream", ["records-missed"]), ("bcde", "stream", []), ("aaaa", "table", [])],
 )
 def test_compaction_of_unread_records_is_told_from_transaction_markers(cluster, keys, method, expected):
     cluster.create_topic("users", partitions=2, cleanup_policy="compact")

@@ -78,8 +78,10 @@ def declare_topic(
     formats = bound_formats(cluster, name, formats, declaration.merged.value)
     if existed:
         check_records(cluster, name, formats, declaration)
-    if table and existed and declaration.is_first and RETENTION not in overrides and is_remote(cluster):
-        _check_rows_stay(cluster, name)  # in a directory, `keep_records` removes the default
+    # In a directory, `keep_records` removes the week that the topic of a Kafka client gets.
+    has_default = is_remote(cluster) or backend_of(cluster).config.has_retention
+    if table and existed and declaration.is_first and has_default and RETENTION not in overrides:
+        _check_rows_stay(cluster, name)
     declaration.store()
     edits.apply(is_table=table)
     for codec, is_key in (formats.key, True), (formats.value, False):
@@ -110,7 +112,7 @@ def _check_rows_stay(cluster: ClusterClients, topic: str) -> None:
     """Raise ConfigError if a topic that is becoming a table deletes rows although no one has asked for that."""
     if (retention_ms := default_retention_ms(cluster, topic)) is not None:
         raise ConfigError(
-            f"topic {topic!r} cannot be a table, because Kafka would delete the rows that are not updated within the "
+            f"topic {topic!r} cannot be a table, because it deletes the rows that are not updated within the "
             f"brokers' default of {retention_ms} ms; keep them with cluster.topic({topic!r}).alter_config("
             f"cleanup_policy='compact'), or pass retention_ms={retention_ms} to declare_topic",
             option="retention_ms",

@@ -48,15 +48,11 @@ def keep_records(cluster: ClusterClients, topic: str) -> Callable[[], None] | No
 
 def default_retention_ms(cluster: ClusterClients, topic: str) -> int | None:
     """Return the age at which a topic deletes its records, if it does so only because it was given no retention."""
-    if is_remote(cluster):
-        return int(_inherited_retention(cluster, topic) or 0) or None
     config = readable_config(cluster, topic)
-    expires = config.get(RETENTION) == str(KAFKA_RETENTION_MS) and "delete" in config["cleanup.policy"]
-    return (
-        KAFKA_RETENTION_MS
-        if expires and FROM_KAFKA_CLIENT in backend_of(cluster).topic(topic).config
-        else None
-    )
+    retention_ms = int(config.get(RETENTION, -1))
+    if retention_ms < 0 or "delete" not in config["cleanup.policy"]:
+        return None
+    return None if RETENTION in cluster.topic(topic).config_overrides else retention_ms
 
 
 def _inherited_retention(cluster: ClusterClients, topic: str) -> str | None:

@@ -29,7 +29,6 @@ from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import Consumer, engine_of, keep_resent_copies
 from streamlog.client.groups.error_policy import Retry, uses_attempt
 from streamlog.client.groups.pacing import Pacing
-from streamlog.client.groups.replays import ReplayCheck
 from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
 from streamlog.errors import (
@@ -218,7 +217,6 @@ class GroupWorker:
         self._indexed: list[Record] = []
         self._stored: dict[tuple[str, int, int], Record] = {}
         """The stored records of the poll `_indexed`, by place."""
-        self._replays = ReplayCheck(run.group._backend, run.group_id)
         self._expulsions = 0
         self._must_repeat = False
         """Whether the last commit was rejected, so that the worker polls again even at the end."""
@@ -255,10 +253,7 @@ class GroupWorker:
         while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
             self._must_repeat = False
             run.log.flush_if_due()
-            self._replays.start_poll()
             failure = await self._step()
-            if self._replays.copies and not run.is_cancelled:
-                await self._call(partial(self._replays.check, partial(self._reader, stop_at_end=True)))
             if failure is not None:
                 return failure
         return None
@@ -359,8 +354,6 @@ class GroupWorker:
 
     def _report(self, handled: Handled, written: int = 0) -> None:
         self._expulsions = 0
-        if (membership := engine_of(self.consumer).membership) is not None:
-            self._replays.on_commit(handled.records, membership.generation)
         self._run.recorder.add_poll(
             handled.records, handled.started_us, handled.ended_us, handled.skipped, written, handled.times_ns
         )
@@ -438,10 +431,7 @@ class GroupWorker:
 
     async def _takes_copy(self, copy: Record, records: list[Record]) -> bool:
         """Return whether the handler gets a copy that is for its group."""
-        if not await self._is_committed(copy, records):
-            return False
-        self._replays.copies.append(self.stored(copy))
-        return True
+        return await self._is_committed(copy, records)
 
     async def _is_committed(self, copy: Record, records: list[Record]) -> bool:
         """Return False for the copy of an interrupted resend, which read_uncommitted returns too."""
@@ -479,7 +469,6 @@ class GroupWorker:
         return self._stored.get((record.topic, record.partition, record.offset), record)
 
     def attempts(self, record: Record) -> int:
-        self._replays.failures.append(self.stored(record))  # a handler may write its own dead letter
         return self._attempts
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
@@ -557,7 +546,6 @@ class GroupWorker:
             run.log.error(
                 "skipped records", "%s failed and was %s: %s", place, outcome, reason, exc_info=error
             )
-        self._replays.failures.append(self.stored(record))
         self._skipped += 1
 
     async def _skip(self, polled: Record, error: Exception) -> Handled:

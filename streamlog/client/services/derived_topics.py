@@ -29,7 +29,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     TopicAuthorizationError,
 )
-from streamlog.runtime import INFO, Logger
+from streamlog.runtime import INFO, WARNING, Logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -125,11 +125,14 @@ class DerivedTopics:
                 topic=name,
             ) from error
 
-    def check(self, name: str, config: Mapping[str, str]) -> None:
+    def check(self, name: str, config: Mapping[str, str], *, is_internal: bool = True) -> None:
         """Correct the unsuitable options that an internal topic has inherited from the brokers.
 
         Log a warning for what cannot be corrected: options that were set on the topic itself, options that
         the user may not change, and too few replicas.
+
+        Raises:
+            ConfigError: An inherited option that cannot be corrected would delete or alter an internal topic's records.
         """
         topic, log = self._cluster.topic(name), Logger(LOGGER).log
         replicas = topic.replication_factor
@@ -151,17 +154,22 @@ class DerivedTopics:
             try:
                 topic.alter_config(inherited)
             except (AuthorizationError, PolicyViolationError, ConfigError) as error:
+                if is_internal and (harmful := _harmful(effective, inherited)):
+                    raise ConfigError(
+                        f"topic {name!r} has inherited {_listed({option: effective[option] for option in harmful})} "
+                        f"from the brokers, which deletes or alters its records, and that could not be corrected "
+                        f"({error}); ask an administrator to set {_listed(harmful)} on the topic",
+                        option=min(harmful),
+                        topic=name,
+                    ) from error
                 log(INFO, "the options of topic %r could not be corrected: %s", name, error)
             else:
                 log(INFO, "set %s on topic %r", _listed(inherited), name)
                 wrong = {option: value for option, value in wrong.items() if option in explicit}
         if wrong:
             unsuitable = _listed({option: effective[option] for option in wrong})
-            message, remedy = (
-                f"it has {unsuitable}, which can lose, alter or reject its records",
-                f"Set {_listed(wrong)}",
-            )
-            pitfalls.warn("internal-topic-misconfigured", f"topic {name!r}", message, count=0, remedy=remedy)
+            message = "topic %r has %s, which can lose, alter or reject its records. Set %s"
+            log(WARNING, message, name, unsuitable, _listed(wrong))
 
     def raise_size_limit(self, name: str) -> bool:
         """Give an internal topic the highest size limit among the inputs. Return whether that has raised it."""
@@ -274,6 +282,16 @@ def _is_listener(broker_config: Mapping[str, str]) -> bool:
 def _items(value: str) -> set[str]:
     """Split an option's value, so that "compact,delete" equals "delete, compact"."""
     return {item.strip() for item in value.split(",")}
+
+
+def _harmful(effective: Mapping[str, str], required: Mapping[str, str]) -> dict[str, str]:
+    """Return the required options whose effective values delete or alter records, instead of rejecting them."""
+    policy = effective.get("cleanup.policy", "")
+    limits = ("retention.ms", "retention.bytes")
+    expires = "delete" in policy and any(effective.get(option, "-1") != "-1" for option in limits)
+    compacts = "compact" in policy and "compact" not in required.get("cleanup.policy", policy)
+    options = ("message.timestamp.type", *limits * expires, *("cleanup.policy",) * (expires or compacts))
+    return {option: value for option, value in required.items() if option in options}
 
 
 def _listed(options: Mapping[str, str]) -> str:

@@ -149,7 +149,9 @@ def _keep_letters(cluster: ClusterClients, topic: str) -> None:
     effective = readable_config(cluster, topic)
     limited = [option for option, value in KEPT.items() if effective.get(option, value) != value]
     if limited and (inherited := set(limited).difference(cluster.topic(topic).config_overrides)):
-        DerivedTopics(cluster).check(topic, {option: KEPT[option] for option in sorted(inherited)})
+        DerivedTopics(cluster).check(
+            topic, {option: KEPT[option] for option in sorted(inherited)}, is_internal=False
+        )
 
 
 def expires_by_time(cluster: ClusterClients, topic: str) -> bool:

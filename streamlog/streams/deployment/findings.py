@@ -49,7 +49,7 @@ _EFFECTS: Final = {
     Kind.UNFILLED: "write only the next changes",
     Kind.CHANGED: "keep the state as it is",
     Kind.RENAMED: "start it empty",
-    Kind.STALE: "continue without them",
+    Kind.STALE: "continue with the state as it is",
     Kind.DELETED: "start it empty",
     Kind.WAITING: "give up those that this version does not read",
     Kind.GAP: "continue without them",

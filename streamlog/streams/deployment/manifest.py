@@ -9,6 +9,7 @@
     scanned:NAME:PARTITION  the time at which a large input was last searched for the records of this store's windows
     first-pass:  present until the records that existed at the first start have been processed as a backfill
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)
+    field:NAME   the ID of this store's changelog, and a field of the keys that some of its keys lack
     outputs:     the version of the steps that has filled each output of a table (see `table_outputs.py`)
     outdated:OUT present if this output topic may have rows that the current steps would not have written
 
@@ -35,6 +36,7 @@ EVICTED: Final = "evicted:"
 BACKFILLS: Final = "backfills:"
 FIRST_PASS: Final = "first-pass:"
 SCANNED: Final = "scanned:"
+KEY_FIELD: Final = "field:"
 OUTPUTS: Final = "outputs:"
 OUTDATED: Final = "outdated:"
 

@@ -133,9 +133,12 @@ def warn_of_compacted_streams(program: ProgramBuilder, cluster: Cluster, facts: 
         with suppress(StreamlogError):  # the run itself waits for a leader, and reports corrupt records
             if any(is_compacted_after(cluster, tp, facts.committed.get(tp, 0)) for tp in partitions):
                 message = "compaction has removed records that it had not read, so its results lack them"
-                pitfalls.warn(
-                    "stream-input-compacted", f"{program.subject}, topic {topic!r}", message, count=0
+                remedy = (
+                    'Keep them for longer than the longest pause, as with `alter_config(min_compaction_lag_ms="7d")`, '
+                    f"read the topic as a table, or call `app.accept({topic!r})`"
                 )
+                subject = f"{program.subject}, topic {topic!r}"
+                pitfalls.warn("records-missed", subject, message, count=0, remedy=remedy)
 
 
 def has_lost_rows(program: ProgramBuilder, store: str) -> bool:

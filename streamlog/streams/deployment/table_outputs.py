@@ -199,9 +199,7 @@ class TableOutputs:
                         if any(inputs := [results.get(parent) for parent in step.parents]):
                             is_skipped = as_tombstones and step is not sink
                             results[step] = (
-                                next(filter(None, inputs))
-                                if is_skipped
-                                else task._steps[task.plan.nodes.index(step)][0](*inputs)
+                                next(filter(None, inputs)) if is_skipped else task.operator(step)(*inputs)
                             )
                     sends, task.sends = task.sends, []
                     yield from records_of(sends)

@@ -123,6 +123,14 @@ class Branches:
                     )
         return Delivery(targets)
 
+    def reaches_store(self, targets: Collection[Node]) -> bool:
+        """Return whether a copy passes a store, or a repartition topic that may lead to one, on its way."""
+        steps = reached(targets, self._parents.__getitem__) | self.after(targets)
+        return any(
+            (node.store and not _is_repeatable(node)) or (node.kind == "move" and not self._children[node])
+            for node in steps
+        )
+
     def bypassed(self, targets: Collection[Node]) -> list[tuple[Node | None, Node]]:
         """Return the connections between steps that a copy must not take. The parent of a source is None."""
         path, later = reached(targets, self._parents.__getitem__), self.after(targets)

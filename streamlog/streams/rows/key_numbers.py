@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal, InvalidOperation
@@ -28,19 +28,19 @@ class KeyNumbers:
         self._stored: list[Any] = []
         self.example: Any = None
         """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""
-        self._unchecked: list[Any] = []
+        self._unchecked: list[tuple[Any, Callable[[str], None]]] = []
         self.needs_encoding = False
         """Whether a batch must be grouped by the bytes of its keys, as the store is, instead of with `==`."""
 
-    def remember(self, stored: Iterable[bytes | None]) -> None:
-        """Add some keys of a store that an earlier run has filled.
+    def remember(self, stored: Iterable[bytes | None], on_new_field: Callable[[str], None]) -> None:
+        """Add some keys of a store that an earlier run has filled. `on_new_field` gets a field that they lack.
 
         The string "1.0" is stored like the number, so they count only once the step has computed a number.
         """
         for key in filter(None, stored) if self._spellings is not None else ():
             with suppress(UnicodeDecodeError, InvalidOperation):
                 value = value_of(key)
-                self._unchecked.append(value)
+                self._unchecked.append((value, on_new_field))
                 self._stored.append(Decimal(value) if key[:1] == b'"' else value)
         self.check(())
 
@@ -77,15 +77,11 @@ class KeyNumbers:
             pitfalls.warn("computed-key-as-text", self._subject, message, count=0, remedy=remedy)
 
     def _check_fields(self, keys: Sequence[Any]) -> None:
-        """Warn if the store has keys from before their dataclass gained a field, or stored its defaults."""
+        """Report if the store has keys from before their dataclass gained a field, or stored its defaults."""
         if self.example is None:
             self.example = next((key for key in keys if key is not None), None)
         while self.example is not None and self._unchecked:
-            if field := omitted_default(self.example, self._unchecked.pop()):
-                self._spellings = None
-                message = (
-                    f"its keys include {field}, but the store has keys without that field, which are separate "
-                    "groups"
-                )
-                pitfalls.warn("key-field-added", self._subject, message, count=0)
-                return
+            stored, on_new_field = self._unchecked.pop()
+            if field := omitted_default(self.example, stored):
+                self._unchecked = [each for each in self._unchecked if each[1] is not on_new_field]
+                on_new_field(field)

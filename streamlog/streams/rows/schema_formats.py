@@ -23,6 +23,7 @@ from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import SchemaRegistryError, is_denied
+from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.adoption import Adoption
 from streamlog.schemas.documents import context_of
@@ -130,7 +131,7 @@ class SchemaFormat(Format):
                 f"changed values use the subject {self.serde.subject}, because {self._own.subject} cannot be "
                 f"registered: {error}"
             )
-            pitfalls.warn("input-subject-reused", self._subject, message, count=0)
+            Logger("streamlog.streams").log(WARNING, "%s: %s", self._subject, message)
             return self.bound(self._own_topic)
         return self._own
 

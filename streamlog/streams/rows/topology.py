@@ -286,6 +286,8 @@ class Topology:
         self.nodes: list[Node] = []
         self.stores: dict[str, tuple[StoreSpec, Node]] = {}
         self._writes_each = False
+        self.logged_tables: set[str] = set()
+        """The tables that need a changelog because of their topics; see `running/table_logs.py`."""
         self.generated_names: set[str] = set()
         """The store names that were derived from the program, because it gave none."""
 
@@ -383,7 +385,9 @@ class Topology:
         choose_limits(self.nodes, children_of(self.nodes))
         for spec, node in self.stores.values():
             if spec.table_topic is not None:
-                topic = None if OLDS in node.wanted else node.parents[0].topic
+                topic = (
+                    None if OLDS in node.wanted or spec.name in self.logged_tables else node.parents[0].topic
+                )
                 # In place, because store views that were obtained before the run refer to the same spec.
                 msgspec.structs.force_setattr(spec, "source_topic", topic)
 

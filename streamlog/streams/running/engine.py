@@ -110,7 +110,7 @@ class Recovery(Enum):
     """A topic has changed, so the engine must also plan the topology again."""
 
 
-class _TopicsChanged(Exception):
+class TopicsChanged(Exception):
     """A topic has gained partitions, was recreated or has a new limit, so the topology must be planned again."""
 
 
@@ -246,7 +246,7 @@ class Engine:
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
         specs = (spec for spec, _ in program.topology.stores.values() if spec.table_topic is None)
         changelog_ids = {spec.name: program.run.log_ids[program.log_topic(spec)] for spec in specs}
-        self._resent = ResentRecords(program.subject, digest_of, changelog_ids)
+        self._resent = ResentRecords(digest_of, changelog_ids)
         self._reader = InputReader(
             program,
             cluster,
@@ -469,7 +469,7 @@ class Engine:
                 count = self._step(timeout)
                 if self.lags is not None and self._recovery is Recovery.NONE and self.owns_readable:
                     count = max(count, self._move_markers({}))
-            except _TopicsChanged:
+            except TopicsChanged:
                 self._recovery = Recovery.REPLAN
                 return 1
         if not count and (traffic := engine_of(self._consumer).traffic).timers_checked_us is not None:
@@ -610,10 +610,10 @@ class Engine:
         """
         self.program.hooks.on_assigned()
         if self._deployment is not None and not self._deployment.on_assigned():
-            raise _TopicsChanged
+            raise TopicsChanged
         if begun := {tp.topic for tp, progress in added.items() if progress.done} - self._timing.ordered:
             self._sorted_topics |= begun  # in offset order, some of their records would be processed again
-            raise _TopicsChanged
+            raise TopicsChanged
         self._has_been_assigned = True
         assign_lookups(self._lookups.values(), self.program, self.cluster, self._reader)
         readers = self._timing.readers
@@ -709,7 +709,7 @@ class Engine:
             if widen_repartition(self.program, self.cluster, topic) or (
                 self.program.hooks.kind == "application" and self.faults.limits.watch_size(topic, error)
             ):
-                raise _TopicsChanged from None
+                raise TopicsChanged from None
             raise
         for fold in self._folds():
             fold.commit(offsets)

@@ -17,7 +17,7 @@ from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import other_version
 from streamlog.streams.deployment.findings import COMPUTED
 from streamlog.streams.deployment.refusal import refusal
-from streamlog.streams.running.engine import Engine, Recovery, _TopicsChanged
+from streamlog.streams.running.engine import Engine, Recovery, TopicsChanged
 from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.replay import REBUILD_SUFFIX
 from streamlog.streams.running.reset import rebuild
@@ -43,7 +43,7 @@ class EditedEngine(Engine):
             while not self.owns_readable:
                 try:
                     self._reader.gather(ASSIGNMENT_SECONDS, 1)
-                except _TopicsChanged:
+                except TopicsChanged:
                     self._recovery = Recovery.REPLAN
                     self.reopen()
             if not self.owns_all_partitions:

@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
+from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.lifecycle import Deployment
+from streamlog.streams.deployment.refusal import refusal
 from streamlog.streams.rows.topology import Subtopology
 from streamlog.streams.running.added_partitions import keep_state, preview_kept_state
+from streamlog.streams.running.table_logs import choose_table_logs
 from streamlog.streams.running.topics import input_topics, partition_counts
 
 if TYPE_CHECKING:
@@ -33,6 +36,7 @@ def plan_topology(program: RunnableProgram, cluster: Cluster) -> list[Subtopolog
                 f"first with cluster.create_topic({topic!r})",
                 topic=topic,
             )
+    choose_table_logs(program, cluster)
     return program.topology.plan(program.name, partition_counts(program, cluster))
 
 
@@ -52,3 +56,10 @@ def checked_deployment(program: RunnableProgram, cluster: Cluster) -> Deployment
     deployment = deployment_of(program, cluster, plan_topology(program, cluster))
     deployment.check(allows_pending=program.run.applies_edits or program.is_running)
     return deployment
+
+
+def check_no_gap(program: RunnableProgram, cluster: Cluster, plans: list[Subtopology]) -> None:
+    """Raise TopologyChangedError if a store of a running program would lack records that were deleted unread."""
+    findings = () if program.hooks.accepts_gaps else Deployment(program, cluster, plans).plan().findings
+    if gaps := [finding for finding in findings if finding.kind is Kind.GAP]:
+        raise refusal(program, gaps)

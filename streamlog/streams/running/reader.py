@@ -22,9 +22,9 @@ from streamlog.streams.rows.declared import declared_inputs
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
 from streamlog.streams.running.input_checks import InputChecks
+from streamlog.streams.running.planning import check_no_gap
 from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
-from streamlog.streams.tasks.purge import ExpiringTables
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 
 if TYPE_CHECKING:
@@ -87,7 +87,6 @@ class InputReader:
         self._failures = failures
         self._until = until
         self._clock = runtime_of(cluster).clock
-        self._expiring = ExpiringTables(program, cluster)
         self._checks = InputChecks(program)
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
@@ -252,6 +251,8 @@ class InputReader:
         program = self._program
         polled = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
         if missed := engine_of(self.consumer).gaps.take_count():
+            if self._until is None and program.run.engine is not None:
+                check_no_gap(program, self._cluster, program.run.engine.plans)
             if program.run.profile is not None:
                 program.run.profile.add_missed(missed)
             if program.hooks.faults is not None:
@@ -299,8 +300,6 @@ class InputReader:
                 return
         buffer = self.buffers[tp]
         rule = self._timing.rules.get(tp.topic)
-        if not buffer.has_records and columns.timestamps:
-            self._expiring.check(tp.topic)
         self._checks.check(columns)
         self._program.hooks.on_read(columns)
         self._on_read(columns)

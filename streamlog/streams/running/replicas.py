@@ -27,6 +27,7 @@ from streamlog.streams.deployment.manifest import read_evictions, read_recorded
 from streamlog.streams.deployment.old_forms import OldForms, old_forms_of
 from streamlog.streams.deployment.rewriting import Entries, as_records, keep_latest
 from streamlog.streams.deployment.upgrade import evicted_starts
+from streamlog.streams.running.table_logs import choose_table_logs
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
 from streamlog.streams.tasks.progress import decode_progress
@@ -92,7 +93,7 @@ class Replicas:
         self._is_global = is_global
         self._runtime = runtime_of(cluster)
         if program.run.engine is None:
-            program.topology.choose_table_logs()
+            choose_table_logs(program, cluster, creates=False)
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
         self._log_ends: dict[int, LogPosition] = {}

@@ -79,6 +79,7 @@ from streamlog.streams.running.replay import (
     time_lags,
 )
 from streamlog.streams.running.run_state import RunState, open_engine
+from streamlog.streams.running.table_logs import choose_table_logs
 from streamlog.streams.running.topics import make_computed_outputs
 from streamlog.streams.running.waiting_records import process_waiting, waiting_ends
 from streamlog.streams.tasks.checkpoint import Checkpoints
@@ -130,6 +131,7 @@ def reset(
     cluster = program.cluster
     check_stopped(program, "reset it")
     decisions = restore_input_moves(program, cluster)
+    choose_table_logs(program, cluster)
     if store is None:
         _reset_all(program, cluster, [key for key in decisions.values if key.startswith(GROWN)])
         return

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.declarations.expired_rows import check_rows_can_expire
+from streamlog.config.durations import format_duration
+from streamlog.errors import ConfigError
 from streamlog.streams.rows.topology import topics_of, upstream_of
 
 if TYPE_CHECKING:
@@ -17,6 +20,15 @@ def check_tables(program: RunnableProgram, cluster: Cluster) -> None:
     existing = set(cluster.topics)
     for topic in sorted(_kept_tables(program) & existing):
         check_rows_can_expire(cluster, topic, program.subject)
+    for topic in sorted({table.topic for table in program.global_tables} & existing):
+        if (retention_ms := default_retention_ms(cluster, topic)) is not None:
+            raise ConfigError(
+                f"the global table {topic!r} would lack rows after a restart, because its topic deletes records after "
+                f"the default of {format_duration(retention_ms)}. To keep the latest record of each key, call "
+                f"cluster.topic({topic!r}).alter_config(cleanup_policy='compact'), or set its retention_ms",
+                option="retention_ms",
+                topic=topic,
+            )
 
 
 def _kept_tables(program: RunnableProgram) -> set[str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streamlog.streams.deployment.key_fields import check_key_field
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import (
@@ -66,7 +67,8 @@ def add_aggregation(
         key_format.key_shape = partial(key_shape, key, of.value_format)
         key_format.key_type = partial(result_type, key.given, of)
     store_spec = StoreSpec(name, format, key_format, windows)
-    spec = AggregationSpec(aggregates, key, late, store_spec, start, counter, numbers)
+    on_key_field = partial(check_key_field, program, name)
+    spec = AggregationSpec(aggregates, key, late, store_spec, start, counter, numbers, on_key_field)
     program.aggregates[name] = aggregates
     program.results[name] = aggregates.results
     if late is not None:

@@ -9,7 +9,7 @@ it has no windows, has seen. Kafka Streams tracks one per key instead.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -49,6 +49,8 @@ class AggregationSpec(msgspec.Struct, frozen=True, eq=False):
     counter: int | None = None
     """For a table, the position of an aggregate that counts rows. A group is deleted when that reaches 0."""
     key_numbers: KeyNumbers | None = None
+    on_key_field: Callable[[str], None] | None = None
+    """Receives a field of the computed keys that the stored ones lack."""
 
     @property
     def windows(self) -> Windows | None:
@@ -84,9 +86,9 @@ class GlobalAggregate:
                 self._open_ms = ENDLESS_MS if spec.store.is_unlimited else spec.windows.mutable_ms
 
     def __call__(self, given: Sequence[Any]) -> RowBatch:
-        if not self._is_sampled and self._spec.key_numbers is not None:
+        if not self._is_sampled and self._spec.key_numbers and self._spec.on_key_field:
             self._is_sampled = True
-            self._spec.key_numbers.remember(stored_keys(self._store))
+            self._spec.key_numbers.remember(stored_keys(self._store), self._spec.on_key_field)
         if not isinstance(given[0], RowPartial):
             return self._take_parts(given)
         aggregates, singles = self._spec.aggregates, list(given)

@@ -11,9 +11,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog import pitfalls
-from streamlog.client.services.derived_topics import readable_config
-from streamlog.config.durations import format_duration
 from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
@@ -22,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.checkpoint import LoggedStore
 
 EVERY_MS: Final = 30_000
@@ -88,32 +84,3 @@ class TopicPurger:
 
 def _is_trimmed(fold: LoggedStore) -> bool:
     return fold.spec.keep_ms is not None and fold.spec.source_topic is None and not fold.spec.is_lasting
-
-
-class ExpiringTables:
-    """A check that warns if retention deletes the rows of a table that is restored from its topic."""
-
-    def __init__(self, program: ProgramBuilder, cluster: Cluster) -> None:
-        self._subject, self._cluster = program.subject, cluster
-        self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
-        for table in program.global_tables:
-            self._tables.add(table.topic)
-            self.check(table.topic)
-
-    def check(self, topic: str) -> None:
-        """Check an input that has records."""
-        config = readable_config(self._cluster, topic) if topic in self._tables else None
-        if (
-            config
-            and config["cleanup.policy"] == "delete"
-            and (retention_ms := int(config["retention.ms"])) >= 0
-        ):
-            pitfalls.warn(
-                "table-topic-expires",
-                f"{self._subject}, topic {topic!r}",
-                f"it reads {topic!r} as a table, but the topic deletes records after {format_duration(retention_ms)} "
-                "(retention.ms), so those rows will be missing after a restart",
-                count=0,
-                remedy="To keep the latest record of each key, call "
-                f"cluster.topic({topic!r}).alter_config(cleanup_policy='compact')",
-            )

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog import pitfalls
+from streamlog.errors import IllegalStateError
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.branches import Branch, Branches, Delivery
 from streamlog.streams.rows.topology import Node, Subtopology
 
 if TYPE_CHECKING:
     from streamlog.client.groups.resent_copies import Failure
+    from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.tasks.intake import TakenRecords
 
 Bypasses = dict[tuple[Node | None, Node], set[int]]
@@ -28,10 +29,8 @@ class ResentRecords:
         failures: The failure that each copy is to repeat, by its partition and offset, until it is processed.
     """
 
-    def __init__(
-        self, subject: str, digest_of: Callable[[object], str], changelog_ids: Mapping[str, str]
-    ) -> None:
-        self._subject, self._digest_of, self._changelog_ids = subject, digest_of, changelog_ids
+    def __init__(self, digest_of: Callable[[object], str], changelog_ids: Mapping[str, str]) -> None:
+        self._digest_of, self._changelog_ids = digest_of, changelog_ids
         self.failures: dict[tuple[TopicPartition, int], Failure] = {}
         self._branches: dict[str, Branches] = {}
         self._deliveries: dict[tuple[str, Failure], Delivery] = {}
@@ -39,8 +38,8 @@ class ResentRecords:
         self._targets: dict[tuple[TopicPartition, int], list[Node]] = {}
         """The targets of the copies in the last batch that had any."""
 
-    def bypasses(self, plan: Subtopology, parts: Sequence[TakenRecords]) -> Bypasses:
-        """Decide where the copies in a task's batch go."""
+    def bypasses(self, plan: Subtopology, parts: Sequence[TakenRecords], faults: Faults) -> Bypasses:
+        """Decide where the copies in a task's batch go. One that would count twice in a store fails again."""
         bypasses: Bypasses = {}
         self._targets = {}
         for columns, order, *_ in parts:
@@ -49,12 +48,20 @@ class ResentRecords:
                 if (failure := self.failures.pop((tp, offset), None)) is None:
                     continue
                 targets, problem = self._delivery(plan, tp.topic, failure)
+                branches = self._branches_of(plan, tp.topic)
+                if problem is not None and branches.reaches_store(targets):
+                    reason = (
+                        f"the resent record would count twice, because {problem}; a rebuild includes it once"
+                    )
+                    faults.judge(tp, offset, IllegalStateError(reason), failure.step, branch=failure.branch)
+                    targets = []
+                elif problem is not None:
+                    faults.log.warn(
+                        "resent", "results of the resent record %d of %s repeat: %s", offset, tp, problem
+                    )
                 self._targets[tp, offset] = targets
-                for connection in self._branches_of(plan, tp.topic).bypassed(targets):
+                for connection in branches.bypassed(targets):
                     bypasses.setdefault(connection, set()).add(position)
-                if problem is not None:
-                    message = f"the resent record {offset} of {tp} may count twice: {problem}"
-                    pitfalls.warn("resent-record-repeats", f"{self._subject}, topic {tp.topic!r}", message)
         return bypasses
 
     def header(self, plan: Subtopology, tp: TopicPartition, offset: int, failed: Sequence[Node]) -> str:

@@ -282,6 +282,10 @@ class Task:
         """The description of the step that ran last."""
         return repr(self.plan.nodes[self._at])
 
+    def operator(self, node: Node) -> Operate:
+        """Return the open operator of a step."""
+        return self._steps[self._numbers[node]][0]
+
     def store(self, spec: StoreSpec) -> Any:
         """Return a step's store, creating it on the first call."""
         if spec.name not in self.stores:
@@ -291,7 +295,7 @@ class Task:
     def rows_of(self, parts: Sequence[TakenRecords], wall_ms: int) -> dict[Node, RowBatch]:
         """Return the rows of each source, after applying the error policy to records that cannot be used."""
         given: dict[Node, RowBatch] = {}
-        self._bypasses = self._resent.bypasses(self.plan, parts) if self._resent.failures else {}
+        self._bypasses = self._resent.bypasses(self.plan, parts, self.faults) if self._resent.failures else {}
         for columns, order, newest_ms, event_times, _ in parts:
             tp = TopicPartition(columns.topic, columns.partition)
             headers = columns.headers if columns.headers is not None and any(columns.headers) else None

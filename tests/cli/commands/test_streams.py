@@ -52,6 +52,18 @@ def counted(cluster):
         return {record.key.decode(): int(record.value) for record in reader}
 
 
+def test_failed_application_is_listed_with_its_error_until_it_is_deleted(cli, program):
+    Path(program).write_text(PROGRAM.replace("str.split", "lambda line: 1 / 0"))
+    with streamlog.open("data") as cluster:
+        cluster.create_topic("lines", partitions=3).write(b"text", key=b"a")
+    assert cli("streams", "run", program, "--stop-at-end").code == 1
+    (found,) = cli("streams", "--json", "--dir", "data").json
+    assert found["state"] == "failed" and found["error"].startswith("record 0 of lines-")
+    assert "ZeroDivisionError" in cli("streams", "list", "--dir", "data").text
+    assert cli("streams", "delete", "shop", "--dir", "data").code == 0
+    assert cli("streams", "--json", "--dir", "data").json == []
+
+
 def test_program_can_be_run_listed_described_and_reset(cli, program):
     assert cli("streams", "describe", program, "--svg", "graph.svg").text.startswith(
         "application 'shop', exactly once\n"

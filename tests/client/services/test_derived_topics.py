@@ -10,7 +10,7 @@ import streamlog
 from streamlog.client.services.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.client.services.letters import make_topic
 from streamlog.connectors.running import positions
-from streamlog.errors import ConfigError
+from streamlog.errors import AuthorizationError, ConfigError
 from streamlog.sql.persistent.catalogue import entries as catalogue
 
 
@@ -72,9 +72,35 @@ def test_inherited_options_are_corrected_and_explicit_ones_are_reported(caplog):
             "cleanup.policy": "delete",
         }
     [warning] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert "has cleanup.policy=delete," in warning and warning.endswith(
-        "Set cleanup.policy=compact [internal-topic-misconfigured]"
-    )
+    assert "has cleanup.policy=delete," in warning and warning.endswith("Set cleanup.policy=compact")
+
+
+@pytest.mark.parametrize(
+    ("defaults", "config", "harmful"),
+    [
+        ({"log_retention_ms": "7d"}, COMPACTED, "cleanup.policy=compact"),
+        ({"log_retention_ms": "7d"}, {"retention.ms": "-1"}, "retention.ms=-1"),
+        ({"log_message_timestamp_type": "LogAppendTime"}, EVENT_TIME, "message.timestamp.type=CreateTime"),
+        ({"log_cleanup_policy": "compact"}, {"cleanup.policy": "delete"}, "cleanup.policy=delete"),
+        ({"log_cleanup_policy": "compact", "log_retention_ms": "7d"}, {"retention.ms": "-1"}, None),
+        ({}, COMPACTED, None),
+    ],
+)
+def test_inherited_option_that_cannot_be_corrected_is_an_error_if_it_loses_records(
+    monkeypatch, defaults, config, harmful
+):
+    def deny(*_):
+        raise AuthorizationError("denied")
+
+    with streamlog.open(":memory:", **defaults) as cluster:
+        topic = cluster.create_topic("state")
+        alter_config = topic.alter_config
+        monkeypatch.setattr(type(topic), "alter_config", deny)
+        if harmful:
+            with pytest.raises(ConfigError, match=f"ask an administrator to set {harmful} on"):
+                DerivedTopics(cluster).check("state", config)
+            alter_config(dict([harmful.split("=")]))
+        DerivedTopics(cluster).check("state", config)
 
 
 def test_timestamp_limits_are_omitted_for_brokers_that_do_not_know_them(monkeypatch):

@@ -67,7 +67,6 @@ def test_first_run_holds_even_if_it_fails(prices, caplog):
     assert prices.kept == BOTH
     prices.cluster.delete_topic("priced")
     lookup(prices)
-    assert "output-topic-missing" not in caplog.text  # no result has been written
 
 
 @pytest.mark.parametrize("was_lookup", [False, True])

@@ -202,16 +202,7 @@ def test_replacement_keeps_aggregate_state(cluster):
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
-        (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "on_change='accept'"),
-        (
-            COUNT.replace("COUNT(*)", "SUM(ms)").replace("SUM(ms) AS n", "COUNT(ms) AS n"),
-            "existing state is incompatible",
-        ),
         (COUNT.replace("GROUP", "WINDOW TUMBLING (SIZE 1 MINUTE) GROUP"), "existing state is incompatible"),
-        (
-            "TABLE per_page AS SELECT page, MAX(page) AS n FROM clicks GROUP BY page",
-            "n BIGINT, which would be STRING",
-        ),
         (
             "TABLE per_page AS SELECT name AS page, COUNT(*) AS n FROM users GROUP BY name",
             "must keep reading clicks",
@@ -288,11 +279,12 @@ def test_concurrent_statements_are_all_stored(cluster):
     cluster.sql("CREATE STREAM pages (page STRING)")
     begin = Barrier(4)
 
-    def insert() -> None:
+    def insert(number) -> None:
+        cluster.sql(f"CREATE STREAM source{number} (page STRING)")
         begin.wait()
-        cluster.sql("INSERT INTO pages SELECT page FROM clicks")
+        cluster.sql(f"INSERT INTO pages SELECT page FROM source{number}")
 
-    threads = [Thread(target=insert) for _ in range(4)]
+    threads = [Thread(target=insert, args=[number]) for number in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -582,15 +582,13 @@ def test_query_is_refused_if_tombstones_were_compacted_unread(cluster):
         list(cluster.sql("RESUME pages; SELECT * FROM pages"))
 
 
-def test_query_does_not_silently_take_over_the_group_of_another_program(cluster, caplog):
+def test_query_does_not_silently_take_over_the_group_of_another_program(cluster):
     send(cluster)
     run(cluster, counting)
     cluster.sql("CREATE STREAM clicks (page STRING); CREATE TABLE users (id STRING PRIMARY KEY, page STRING)")
     with pytest.raises(StreamlogError, match="belongs to another program, which reads clicks"):
         cluster.sql("CREATE TABLE app AS SELECT * FROM users")
-    cluster.consumer_group("billing", ["clicks"]).run(id, stop_at_end=True)
     cluster.sql("CREATE STREAM billing AS SELECT * FROM clicks")
-    assert "resumes from the offsets of the existing consumer group" in caplog.text
     with pytest.raises(StreamlogError, match="the query billing uses clicks"):
         cluster.sql("CREATE OR REPLACE STREAM clicks (page STRING) WITH (kafka_topic='users')")
 
@@ -626,9 +624,10 @@ def test_lost_internal_topics_are_computed_again(cluster):
     assert rows(run(cluster, counting), "n") == each(1)
 
 
-def test_replacement_with_other_constants_of_an_aggregate_is_rejected(cluster):
+def test_replacement_with_other_constants_of_an_aggregate_is_rebuilt(cluster):
     cluster.sql("CREATE STREAM clicks (page STRING, n INT)")
     query = "CREATE OR REPLACE TABLE top AS SELECT page, TOPK(n, %d) AS best FROM clicks GROUP BY page"
     cluster.sql(query % 1)
-    with pytest.raises(StreamlogError, match="the existing state is incompatible"):
-        cluster.sql(query % 3)
+    cluster.sql("INSERT INTO clicks VALUES ('/', 1), ('/', 2)")
+    cluster.sql(query % 3)
+    assert cluster.sql("SELECT best FROM top")[0].best == [2, 1]

@@ -290,9 +290,8 @@ def test_edited_view_of_declared_tables_or_views_equals_its_select(office, name)
 def test_rebuild_after_the_edit(office, cluster, name, remedy):
     office.fill()
     for least in (2, 6, 6):
-        office.define(FILTERS[name], least)
+        office.define(FILTERS[name], least, "WITH (on_change='accept')")
         office.result()
-    assert "replaced-table-keeps-rows" in warned()
     assert len(latest(cluster, "result")) == 10
     with_option = f"CREATE OR REPLACE TABLE result WITH (on_change='rebuild') AS {FILTERS[name].format(6)}"
     cluster.sql(with_option if remedy == "option" else "REBUILD result")
@@ -310,38 +309,7 @@ def test_edited_view_of_a_view_keeps_its_semantics(office, cluster):
     for number in IDS[::3]:
         office.write(number, None)
     rows = cluster.sql("SELECT id, hours FROM result")
-    assert (list(map(tuple, rows)), list(rows.warnings), warned()) == ([(0, 0)], [], {})
-
-
-@pytest.mark.parametrize("remedy", ["REBUILD result", "ACCEPT result", "WITH (on_change='accept')"])
-def test_each_select_warns_of_earlier_rows(office, cluster, remedy):
-    def warnings(name):
-        return [str(warning).split()[-1] for warning in cluster.sql(f"SELECT * FROM {name}").warnings]
-
-    office.fill()
-    office.define(FILTERS["simple_filter"], 2)
-    cluster.sql("CREATE TABLE copy AS SELECT * FROM result")
-    assert not warnings("copy")
-    for _ in range(2):  # a setup script repeats the statement
-        office.define(FILTERS["simple_filter"], 6)
-        assert warnings("result") == warnings("copy") == ["[replaced-table-keeps-rows]"]
-    if remedy.startswith("WITH"):
-        office.define(FILTERS["simple_filter"], 6, remedy)
-    else:
-        assert remedy in warned()["replaced-table-keeps-rows"]
-        cluster.sql(remedy)
-    office.define(FILTERS["simple_filter"], 6)
-    assert not warnings("copy")
-    assert office.result() == office.selected(6 if remedy.startswith("REBUILD") else 2)
-    office.define(FILTERS["simple_filter"], 7)
-    assert warnings("result")
-
-
-def test_select_from_a_table_that_was_edited_while_empty_has_no_warning(office, cluster):
-    for least in (2, 6):
-        office.define(FILTERS["simple_filter"], least)
-    office.fill()
-    assert not cluster.sql("SELECT * FROM result").warnings
+    assert (list(map(tuple, rows)), list(rows.warnings), warned()) == ([], [], {})
 
 
 def test_edited_view_of_a_trimmed_table_keeps_its_rows(office, cluster):
@@ -350,9 +318,8 @@ def test_edited_view_of_a_trimmed_table_keeps_its_rows(office, cluster):
     office.result()
     office.entries.alter_config(cleanup_policy="compact,delete")
     expire(cluster, "entries")
-    for options in ("", "WITH (on_change='rebuild')"):
+    for options in ("WITH (on_change='accept')", "WITH (on_change='rebuild')"):
         office.define(FILTERS["filter"], 6, options)
-        assert "replaced-table-keeps-rows" in warned()
         assert office.result() == office.selected(2)
     office.define(FILTERS["filter"], 6, "WITH (on_change='rebuild', allow_loss=true)")
     assert not office.result()

@@ -6,11 +6,13 @@ import re
 from datetime import datetime, timezone
 
 from streamlog import col, sum_, tumbling
+from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.connectors import resend
 from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
 from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.running.main_loop import opened
+from streamlog.testing import read_records
 from tests.streams.remedies.findings import CALL, counting
 from tests.streams.remedies.shop import follows, hourly, quoted, summing, totals
 from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, written
@@ -340,7 +342,7 @@ def records_waiting(shop, way):
 # -- failed records ------------------------------------------------------------------------------------------
 
 
-@follows("set on_error='skip' or dead_letters=", "[resent-record-repeats]", expires=True)
+@follows("set on_error='skip' or dead_letters=", expires=True)
 def letter_resent_after_a_rebuild(shop):
     def build(bad):
         return lambda app, sales: summing(app, sales.filter(lambda sale: 1 / (sale["n"] - bad)))
@@ -351,8 +353,9 @@ def letter_resent_after_a_rebuild(shop):
     )
     app = shop.app(build(0), dead_letters="dead")
     app.reset("totals"), resend(shop.cluster, "dead"), app.run(stop_at_end=True), shop.age()
-    rebuild(shop, app, shop.warning("resent-record-repeats"))
-    shop.check(app, totals(shop.remaining))
+    shop.check(app, totals(shop.sales))
+    letters = read_records(shop.cluster, "dead")
+    assert ["would count twice" in str(letter.headers) for letter in letters].count(True) == len(letters) // 2
 
 
 @follows("To rebuild the store without correcting its outputs")
@@ -459,17 +462,17 @@ def other_partitioner_corrected(shop, way):
     shop.check(app, totals(shop.sales + more))
 
 
-@follows("[table-topic-expires]", "To keep the latest record")
+@follows("To keep the latest record")
 def retention(shop):
+    shop.cluster.create_topic("shops", 2, config={FROM_KAFKA_CLIENT: "true"})
     send(shop.cluster, "shops", [(key, 1, START) for key in KEYS])
-    shop.cluster.topic("shops").alter_config(retention_ms=HOUR)
+    shop.call(shop.error(shop.run, joining("global_table")), r"cluster\.topic.*'compact'\)")
     shop.run(joining("global_table"))
-    shop.call(shop.warning("table-topic-expires"), r"cluster\.topic.*\)")
     shop.cluster.clean()
     assert start_over(shop, joining("global_table")) == totals(shop.sales)
 
 
-@follows("[stream-input-compacted]", ways="lag accept table")
+@follows(ways="lag accept table")
 def compacted_stream(shop, way):
     def pause(build=summing, store="totals"):
         for _ in range(5):
@@ -480,7 +483,7 @@ def compacted_stream(shop, way):
     topic = shop.cluster.topic("sales")
     shop.run(summing), topic.alter_config(cleanup_policy="compact")
     before = pause()
-    message = shop.warning("stream-input-compacted")
+    message = shop.warning("records-missed")
     if way == "lag":
         shop.call(message, "`(alter_config.*?)`", alter_config=topic.alter_config)
         assert pause() == before + 5
@@ -489,7 +492,7 @@ def compacted_stream(shop, way):
         assert before < pause() < before + 5
     else:
         assert pause(lambda app, _: app.table("sales", key="str", value="json"), "sales") == {"n": 1}
-    assert "stream-input-compacted" not in warned()
+    assert "records-missed" not in warned()
 
 
 @follows("[table-rows-undecodable]")
@@ -538,17 +541,15 @@ def name_in_use(shop):
         shop.check(shop.app(summing, name="other"), totals(shop.sales))
 
 
-@follows("call app.reset() to recompute all state", "[internal-topic-misconfigured]")
-def changelog_created_by_hand(shop):
+@follows("call app.reset() to recompute all state")
+def changelog_created_by_hand(shop, caplog):
     app = shop.app(summing)
     shop.cluster.create_topic("shop-totals-changelog", partitions=3)
     shop.check(shop.app(summing, name="other"), totals(shop.sales)), shop.cluster.delete_topic("out")
     shop.call(shop.error(app.run, stop_at_end=True), CALL, app=app)
     changelog = shop.cluster.create_topic("shop-totals-changelog", partitions=2, cleanup_policy="delete")
     app.run(stop_at_end=True)
-    changelog.alter_config(
-        dict([quoted(shop.warning("internal-topic-misconfigured"), r"Set (\S+)").split("=")])
-    )
+    changelog.alter_config(dict([quoted(caplog.text, r"Set (\S+)").split("=")]))
     shop.cluster.clean(), shop.sell()
     shop.check(app, totals(shop.sales))
     assert not warned()

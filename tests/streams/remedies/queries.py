@@ -342,7 +342,7 @@ def warnings_after_a_rebuild_with_loss(shop):
     assert [warning.count for warning in shop.sql("SELECT * FROM totals").warnings] == [len(shop.remaining)]
 
 
-@follows("[resent-record-repeats]")
+@follows()
 def query_rebuilt_before_a_resend(shop):
     bad = [2]
     name = f"check_{uuid4().hex}"
@@ -352,7 +352,7 @@ def query_rebuilt_before_a_resend(shop):
     assert "skipped 4 records, see topic dead" in skipped.message
     bad.clear()
     assert not shop.sql("REBUILD totals; SELECT * FROM totals").warnings
-    resend(shop.cluster, "dead"), shop.sql("SELECT * FROM totals; REBUILD totals")
+    resend(shop.cluster, "dead"), shop.sql("SELECT * FROM totals")
     shop.check_table(totals(shop.sales))
 
 

@@ -87,8 +87,8 @@ def key_schema_without_values(shop):
     assert shop.sql("SELECT SUM(n) FROM t")[0][0] == 5
 
 
-@follows("[input-subject-reused]")
-def subject_denied(shop):
+@follows()
+def subject_denied(shop, caplog):
     def total():
         write(shop, {"id": 1}, values=serde.avro(record(ID), subject="orders"))
         app = Streams(shop.cluster, "shop")
@@ -100,6 +100,6 @@ def subject_denied(shop):
     with Confluent() as registry, registry.connect() as shop.cluster:
         registry.overrides["POST /subjects/shop-.*"] = 403, {"error_code": 40301}
         assert [total(), total()] == [1, 2]
-        subject = quoted(shop.warning("input-subject-reused"), r"because (\S+)")
+        subject = quoted(caplog.text, r"because (\S+)")
         registry.overrides.clear()
         assert total() == 3 and subject in shop.cluster.schemas.subjects() and not warned()

@@ -9,7 +9,7 @@ from datetime import datetime, timezone
 from decimal import Decimal
 
 from streamlog import col, max_
-from tests.streams.remedies.applications import rebuild, start_over
+from tests.streams.remedies.applications import start_over
 from tests.streams.remedies.shop import follows
 from tests.streams.scenes import KEYS, latest, send, warned
 
@@ -103,19 +103,24 @@ corrects(
 )
 
 
-@follows("[key-field-added]", expires=True, ways="rebuild dict")
+@follows(ways="reset accept")
 def key_class_changed(shop, way):
     def build(*more):
         key = make_dataclass("Key", [("n", int), *more], frozen=True)
-        return lambda app, sales: sales.group_by(lambda sale: key(sale["n"])).count("totals").to("out")
-
-    shop.run(build()), shop.sell(), shop.age()
-    app = shop.run(build(("region", str, "EU")))
-    if way == "dict":
-        app = shop.app(
-            lambda app, sales: sales.group_by(lambda sale: {"n": sale["n"]}).count("totals").to("out")
+        return lambda app, sales: (
+            sales.group_by(lambda sale: key(sale["n"], *"x" * len(more))).count("totals").to("out")
         )
-    rebuild(shop, app, shop.warning("key-field-added"))
+
+    shop.run(build()), shop.sell()
+    before = latest(shop.cluster, "out")
+    app = shop.app(build(("region", str, "EU") if way == "reset" else ("region", str)), dead_letters="dead")
+    messages = [shop.error(app.run, stop_at_end=True) for _ in range(2)]
+    assert all("without the field Key.region" in message for message in messages)
+    assert latest(shop.cluster, "out") == before
+    shop.call(messages[0], rf"app\.{way}\(.*?\)", app=app), app.run(stop_at_end=True)
+    if way == "accept":
+        assert sum(latest(shop.cluster, "out").values()) == len(shop.sales)
+        return
     counts = {json.loads(key)["n"]: count for key, count in latest(shop.cluster, "out").items()}
     assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
 

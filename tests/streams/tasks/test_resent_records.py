@@ -2,12 +2,12 @@
 
 import pytest
 
-from streamlog import Streams
+from streamlog import Streams, col, count, max_
 from streamlog.connectors import resend
 from streamlog.testing import read_records
-from tests.streams.scenes import KEYS, send, warned, written
+from tests.streams.scenes import KEYS, send, written
 
-REPEATS = ["resent-record-repeats"]
+REPEATS = "results of the resent record"
 
 
 def strict(fare):
@@ -60,11 +60,11 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_each_branch_gets_each_record_once_even_if_a_retry_fails(cluster, shape):
+def test_each_branch_gets_each_record_once_even_if_a_retry_fails(cluster, shape, caplog):
     run(cluster, SHAPES[shape], strict)
     assert sum(retry(cluster, SHAPES[shape], strict).values()) < 16
     assert retry(cluster, SHAPES[shape]) in ({"x": 8, "y": 8}, {"x": 16})
-    assert REPEATS[0] not in warned() and not any(record.headers for record in read_records(cluster, "x"))
+    assert REPEATS not in caplog.text and not any(record.headers for record in read_records(cluster, "x"))
 
 
 @pytest.mark.parametrize(
@@ -77,28 +77,50 @@ def test_each_branch_gets_each_record_once_even_if_a_retry_fails(cluster, shape)
     ],
     ids=["reordered", "output renamed", "branch added", "branch removed"],
 )
-def test_branch_is_found_after_edits(cluster, edited, expected, is_reported):
+def test_branch_is_found_after_edits(cluster, edited, expected, is_reported, caplog):
     run(cluster, fork, strict)
-    assert (retry(cluster, edited), REPEATS[0] in warned()) == (expected, is_reported)
+    assert (retry(cluster, edited), REPEATS in caplog.text) == (expected, is_reported)
 
 
-@pytest.mark.parametrize(("step", "expected"), [("map(lenient)", (8, [])), ("map(other)", (9, REPEATS))])
-def test_letter_of_an_earlier_release_is_matched_by_its_step(cluster, step, expected):
+@pytest.mark.parametrize(("step", "expected"), [("map(lenient)", (8, False)), ("map(other)", (9, True))])
+def test_letter_of_an_earlier_release_is_matched_by_its_step(cluster, step, expected, caplog):
     run(cluster, fork, lenient)
     about = {"topic": "fares", "partition": "0", "offset": "0", "group": "taxi", "step": step}
     with cluster.producer() as producer:
         headers = [(f"__streams.errors.{name}", text.encode()) for name, text in about.items()]
         producer.send("dead", b'{"cents": "5c"}', key=b"d", headers=headers)
-    assert (retry(cluster, fork), list(warned())) == ({"x": expected[0], "y": 9}, expected[1])
+    assert (retry(cluster, fork), REPEATS in caplog.text) == ({"x": expected[0], "y": 9}, expected[1])
 
 
-def test_step_that_cannot_be_bypassed_is_reported(cluster):
+def test_step_that_cannot_be_bypassed_is_reported(cluster, caplog):
     def build(app, fares, parse):
         fares.flat_map(lambda fare: [fare, {"cents": "1"}]).map(parse).to("x")
 
     run(cluster, build, strict)
     retry(cluster, build)
-    assert "passes through flat_map" in warned()[REPEATS[0]]
+    assert "passes through flat_map" in caplog.text
+
+
+@pytest.mark.parametrize("shape", ["after the store", "flat_map"])
+def test_record_that_would_count_twice_returns_to_the_dead_letters(cluster, shape):
+    def build(app, fares, parse):
+        if shape == "flat_map":
+            fares = fares.flat_map(lambda fare: [fare, {"cents": "1"}]).filter(lambda fare: parse(fare))
+        totals = fares.group_by_key().aggregate("n", n=count(), cents=max_(col.cents))
+        (totals if shape == "flat_map" else totals.to_stream().filter(parse)).to("x")
+
+    before = dict(run(cluster, build, strict).store("n").items())
+    letters = len(read_records(cluster, "dead"))
+    resend(cluster, "dead")
+    app = run(cluster, build, lenient)
+    assert app.store("n") == before
+    returned = read_records(cluster, "dead")
+    assert (
+        len(returned) == 2 * letters
+        and sum("would count twice" in str(each.headers) for each in returned) == letters
+    )
+    app.reset("n")
+    assert sum(row["n"] for row in app.store("n").values()) == (16 if shape == "flat_map" else 8)
 
 
 def test_only_the_failed_side_of_a_union_gets_the_record(cluster):

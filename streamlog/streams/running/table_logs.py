@@ -1,0 +1,42 @@
+"""Decide which tables need a changelog because their own topic may lose what the application must remember."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streamlog.client.declarations.default_retention import default_retention_ms
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.streams.deployment.manifest import read_recorded
+from streamlog.streams.rows.topology import changelog_topic
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+
+
+def choose_table_logs(program: Program, cluster: Cluster, *, creates: bool = True) -> None:
+    """Choose the topic from which each table is restored. A reader, which `creates` none, uses existing changelogs."""
+    topology = program.topology
+    tables = {name: spec.table_topic for name, (spec, _) in topology.stores.items() if spec.table_topic}
+    existing = set(cluster.topics) if tables else set()
+    topology.logged_tables = {
+        name
+        for name, topic in tables.items()
+        if topic in existing
+        and (creates or changelog_topic(program.name, name) in existing)
+        and _needs_changelog(program, cluster, name, topic)
+    }
+    topology.choose_table_logs()
+
+
+def _needs_changelog(program: Program, cluster: Cluster, store: str, topic: str) -> bool:
+    if default_retention_ms(cluster, topic) is not None:
+        return True  # its rows would be missing after a restart
+    table = program.topology.stores[store][1]
+    is_copied = any(node.kind == "to" and table in node.parents for node in program.topology.nodes)
+    if is_copied and "compact" in readable_config(cluster, topic).get("cleanup.policy", ""):
+        return True  # only its earlier rows can show that tombstones were removed unread
+    if not any(partition.log_start_offset for partition in cluster.topic(topic)):
+        return False
+    manifest = read_recorded(cluster, program.name).manifest
+    return manifest is not None and store in manifest.active  # some rows may be only in its changelog
