@@ -5,7 +5,7 @@ import pytest
 
 from streamlog import Streams, col, max_, max_by, min_, serde
 from streamlog.errors import SqlError
-from tests.streams.scenes import latest, send, warned, written
+from tests.streams.scenes import expire, latest, send, warned, written
 
 
 class Added(msgspec.Struct, tag=True):
@@ -86,6 +86,7 @@ def test_refusal_names_the_edited_clause(cluster):
     query = "CREATE OR REPLACE TABLE totals AS SELECT tenant, SUM(tokens) FROM usage {} GROUP BY tenant"
     cluster.sql("CREATE STREAM usage (tenant STRING, api STRING, tokens INT) WITH (partitions=2)")
     cluster.sql(f"{query.format('')}; INSERT INTO usage VALUES ('a', 'chat', 1); SELECT * FROM totals")
+    expire(cluster, "usage")
     with pytest.raises(SqlError, match=r"new query: WHERE has changed from nothing to \(?api = 'chat'"):
         cluster.sql(query.format("WHERE api = 'chat'"))
 

@@ -23,30 +23,8 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Declare the type of the table's key.",
     ),
     Pitfall(
-        "replaced-table-keeps-rows",
-        "After CREATE OR REPLACE, a table has the rows of the earlier query until their keys are updated.",
-        "Run `REBUILD name` to compute all rows again, or `ACCEPT name` to keep them.",
-    ),
-    Pitfall(
-        "query-resumes-group",
-        "A new query has the name of an existing consumer group, and skips the records that the group has read.",
-        "To process all records, DROP the result with DELETE TOPIC, which also resets the group, and create it again.",
-    ),
-    Pitfall(
-        "table-topic-has-rows",
-        "A new table's query writes to a topic that already has rows, which the query did not compute.",
-        "To start with an empty topic, DROP the table with DELETE TOPIC and create it again. "
-        "Results whose input has been deleted are then lost.",
-    ),
-    Pitfall(
         "query-drops-zones",
         "A query writes aware times to a declared topic without their zones, as it does in keys.",
         "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
-    ),
-    Pitfall(
-        "stream-topic-has-rows",
-        "A new query starts from the beginning, and writes to a stream that has the rows of an earlier one.",
-        "To have each row once, DROP the stream with DELETE TOPIC and create it again, from the input that "
-        "remains.",
     ),
 )

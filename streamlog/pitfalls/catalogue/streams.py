@@ -29,24 +29,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Pass the key\'s type to `group_by` or `rekey`, as in `format=UUID`. `format="str"` keeps the text.',
     ),
     Pitfall(
-        "key-field-added",
-        "The class of a store's keys has gained a field, so new records do not join the stored groups.",
-        "Rebuild the store with `app.reset(store, publish=True)`, or group by a dict of the stored fields.",
-    ),
-    Pitfall(
         "key-schema-ids-mixed",
         "A topic's keys have their schema ids both in headers and in prefixes, so equal keys can differ.",
         'Compare their values with `rekey(lambda key, _: key, "json", with_key=True)`.',
-    ),
-    Pitfall(
-        "input-subject-reused",
-        "The registry denies an application its own subject, so changed values use the subject of the input.",
-        "Allow the registry's user to register the application's subject.",
-    ),
-    Pitfall(
-        "table-topic-expires",
-        "A table's topic deletes records by age, so their rows are missing after a restart.",
-        'Keep the latest record of each key with `alter_config(cleanup_policy="compact")`.',
     ),
     Pitfall(
         "table-records-without-keys",
@@ -76,22 +61,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Convert the dates with `datetime.strptime`, or in SQL with a call such as `PARSE_DATE(day, 'MM/dd/yyyy')`.",
     ),
     Pitfall(
-        "store-starts-empty",
-        "A store lacks input that was already processed, because it is the application's first or its internal "
-        "topics were deleted.",
-        "To include that input, rebuild the store with `app.reset(store, publish=True)`.",
-    ),
-    Pitfall(
-        "application-offsets-restored",
-        "An application's offsets were deleted or have expired, so it resumes where its stores were last saved.",
-        "To process the input that remains again, reset the application.",
-    ),
-    Pitfall(
-        "output-topic-missing",
-        "An application that has run before creates an output topic, which lacks the results of earlier runs.",
-        "To write all output again, from the input that remains, call `app.reset()`.",
-    ),
-    Pitfall(
         "upstream-query-stalled",
         "The windows or lookups of a query wait for another query that writes its input and no longer advances.",
         "Run that query and those that it reads from, give it newer records, or TERMINATE it.",
@@ -102,29 +71,10 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Add replicas with kafka-reassign-partitions.sh or `cluster.reassign()`.",
     ),
     Pitfall(
-        "internal-topic-misconfigured",
-        "An internal topic has options that can lose, alter or reject its records, and that streamlog may not "
-        "change.",
-        "Set the options that the warning lists.",
-    ),
-    Pitfall(
         "results-held-back",
         "Final results or unmatched records wait for an input partition without new records, or for a grace "
         "period that is longer than the input so far.",
         "To release them, pass `skip_idle_partitions=True` to `Streams`; older records that the partition "
         "receives afterwards are late. To keep waiting, pass False.",
-    ),
-    Pitfall(
-        "resent-record-repeats",
-        "A resent dead letter reaches steps, or a group after a reset, that have already processed its original.",
-        "To count it once, call `app.reset(store, publish=True)` for each store that it reaches, or `REBUILD`"
-        " the query. Events that were written twice remain. Replay a group under a new name.",
-    ),
-    Pitfall(
-        "stream-input-compacted",
-        "Compaction has removed records of a stream while its application was stopped.",
-        'Keep records for the longest pause, as in `alter_config(min_compaction_lag_ms="7d")`. If only the '
-        "latest record of each key matters, read the topic as a table. An application can also call "
-        "`app.accept(topic)`.",
     ),
 )

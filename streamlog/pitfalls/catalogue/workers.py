@@ -9,7 +9,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "late-records",
         "Records arrive after their windows have closed. They go to NAME-late, or are dropped under a grace period.",
         "Increase grace to include late records, or set late='topic' to keep them. To count the dropped ones, call "
-        "app.reset(store, include_late=True, publish=True), or run REBUILD name WITH (include_late=true).",
+        "app.reset(store, include_late=True), or run REBUILD name WITH (include_late=true).",
     ),
     Pitfall(
         "failed-jobs-kept",

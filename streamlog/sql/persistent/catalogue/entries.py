@@ -90,9 +90,7 @@ class CatalogueEntry(msgspec.Struct):
     create_target: str | None = None
     """The CREATE statement that an INSERT query implies, if its target is a declared topic."""
     has_earlier_rows: bool = False
-    """Whether an edit has left rows of an earlier query in the table, and no rebuild has followed."""
-    accepts_earlier_rows: bool = False
-    """Whether the user has chosen to keep those rows, or the table was still empty."""
+    """Whether the table has rows that this query did not compute, and no rebuild has followed."""
     key_forms: KeyForms = CURRENT_FORMS
     """The properties of its existing keys."""
     earlier_rules: list[str] = []
