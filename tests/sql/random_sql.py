@@ -111,8 +111,7 @@ _OTHERS = [
     "AVG({double})",
     "STDDEV_SAMP({double})",
 ]
-# In a persistent query over a table, a sum whose values have all been retracted is 0 rather than NULL.
-RETRACTABLE = [*(f"COALESCE({one}, 0)" for one in _SUMS), *_OTHERS]
+RETRACTABLE = [*_SUMS, *_OTHERS]
 AGGREGATES = [
     *_SUMS, *_OTHERS, "MIN({ordered})", "MAX({ordered})", "COUNT(DISTINCT {any})",
     "SUM(DISTINCT {int})", "MEDIAN({double})", "QUANTILE_DISC({ordered}, 0.3)", "SUM(DISTINCT {decimal})",
@@ -163,8 +162,6 @@ class Query(NamedTuple):
     creates: str | None = None
     """STREAM or TABLE, or None if the query can only run as a pull query."""
     is_ordered: bool = False
-    key_columns: int = 0
-    """The number of leading columns that are grouping keys. A persistent query omits a group if they are NULL."""
 
 
 def random_row(rng: random.Random) -> dict[str, object]:
@@ -224,35 +221,32 @@ class Generator:
         first, second = (self._fill(self._rng.choice(choices), self._rng.randrange(2)) for _ in range(2))
         return self._fill("{first} AS r1, {second} AS r2", first=first, second=second)
 
-    def _groups(self) -> tuple[Sql, Sql, int]:
-        """Return the select list and GROUP BY list for one or two keys, and their number."""
+    def _groups(self) -> tuple[Sql, Sql]:
+        """Return the select list and GROUP BY list for one or two keys."""
         first, second = self._key(), self._key()
         if first == second or self._rng.random() < 0.6:
-            return self._fill("{key} AS g1", key=first), first, 1
+            return self._fill("{key} AS g1", key=first), first
         keys = {"first": first, "second": second}
-        return self._fill("{first} AS g1, {second} AS g2", **keys), self._fill("{first}, {second}", **keys), 2
+        return self._fill("{first} AS g1, {second} AS g2", **keys), self._fill("{first}, {second}", **keys)
 
     def _projection(self) -> Query:
         template = "SELECT id, {any} AS r1, {any} AS r2, {any} AS r3 FROM events WHERE {where}"
         return Query(*self._fill(template, 2, where=self._where()), "STREAM")
 
     def _grouping(self, source: str = "events", choices: list[str] = AGGREGATES) -> Query:
-        keys, groups, count = self._groups()
-        # A group of a table remains, with a count of 0, after its last row has been retracted.
-        having = self._rng.choice(
-            [" HAVING COUNT(*) > 0" * (source in TABLES)] * 2 + [" HAVING COUNT(*) > 1"]
-        )
+        keys, groups = self._groups()
+        having = self._rng.choice(["", "", " HAVING COUNT(*) > 1"])
         template = f"SELECT {{keys}}, {{results}} FROM {source} WHERE {{where}} GROUP BY {{groups}}{having}"
         sql = self._fill(
             template, keys=keys, groups=groups, results=self._aggregates(choices), where=self._where()
         )
-        return Query(*sql, "TABLE", key_columns=count)
+        return Query(*sql, "TABLE")
 
     def _table_grouping(self) -> Query:
         return self._grouping("users", RETRACTABLE)
 
     def _window(self) -> Query:
-        keys, groups, count = self._groups()
+        keys, groups = self._groups()
         window, windowed = self._rng.choice(list(_WINDOWED.items()))
         select = "SELECT {keys}, {results}, windowstart, windowend"
         template = (
@@ -261,7 +255,7 @@ class Generator:
             f"{select} FROM ({windowed}) GROUP BY {{groups}}, windowstart, windowend"
         )
         sql = self._fill(template, keys=keys, groups=groups, results=self._aggregates(), where=self._where())
-        return Query(*sql, "TABLE", key_columns=count)
+        return Query(*sql, "TABLE")
 
     def _equality(self) -> str:
         pairs = [*(f"l.{name} = r.{name}" for name in COLUMNS), "l.k = r.k", "l.u = r.s", "r.n = l.i"]

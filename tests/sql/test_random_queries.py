@@ -1,8 +1,7 @@
 """Random queries over random typed data give the same rows as pull queries, as persistent queries and in DuckDB.
 
-`random_sql.py` adapts the queries to the documented differences from DuckDB. The documented differences between pull
-and persistent queries are handled here: a persistent query omits the group whose key is NULL, and it joins a stream
-with a table's row as of the record's time, so `places` is written before all other records.
+`random_sql.py` adapts the queries to the documented differences from DuckDB. A persistent query joins a
+stream with a table's row as of the record's time, so `places` is written before all other records.
 """
 
 from __future__ import annotations
@@ -151,8 +150,7 @@ def for_classes(query):
         return query._replace(
             streamlog=re.sub(tables, "views", text), duckdb=re.sub(tables, "views", query.duckdb)
         )
-    # A query of a declared table has standard semantics, which keep the group of NULL.
-    return query._replace(streamlog=text, key_columns=0 if "FROM users" in text else query.key_columns)
+    return query._replace(streamlog=text)
 
 
 def normalized(value):
@@ -194,8 +192,6 @@ def check(databases, query, name):
     if has_raw_events and "events" in query.streamlog and "SELECT *" not in query.streamlog:
         assert_same_rows(databases.cluster.sql(UNDECLARED + query.streamlog), expected, query, "schemaless")
     if query.creates:
-        if query.key_columns == 1:
-            expected = [row for row in expected if row[0] is not None]
         stored = databases.cluster.sql(f"SELECT {', '.join(pulled.columns)} FROM {name}")
         assert_same_rows(stored, expected, query, "persistent")
 

@@ -1,4 +1,4 @@
-"""Random queries over untidy data give DuckDB's rows with standard semantics, and differ only as documented without.
+"""Random queries over untidy data give DuckDB's rows with `semantics='standard'`, and differ only as documented without.
 
 The data has an undeclared topic, tombstones in streams, numbers written with and without a fraction, and extreme
 values in rows that are replaced later. The queries include self-joins and joins of INT with DOUBLE.
@@ -141,7 +141,7 @@ def write_json(cluster, records):
 def expected_rows(duck, query, records, rules, has_classes):
     for name in (TABLE, STREAM, UNDECLARED):
         own = [(key, row) for topic, key, row in records if topic == name]
-        if name == TABLE or rules == "ksqldb":
+        if name == TABLE or rules != "nested":
             own = [(key, row) for key, row in (dict(own).items() if name == TABLE else own) if row]
         has_key_column = name == STREAM and not has_classes
         filled = [row or {"id": key if has_key_column else None} for key, row in own]
@@ -157,10 +157,11 @@ def expected_rows(duck, query, records, rules, has_classes):
     return Counter(row for row in rows if not (rules == "ksqldb" and query.has_one_key and row[0] is None))
 
 
-def create_sources(cluster):
+def create_sources(cluster, is_ksqldb):
+    format = ", value_format='JSON'" * is_ksqldb
     cluster.sql(f"""
-        CREATE TABLE {TABLE} (id STRING PRIMARY KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=3);
-        CREATE STREAM {STREAM} (id STRING KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=2)
+        CREATE TABLE {TABLE} (id STRING PRIMARY KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=3{format});
+        CREATE STREAM {STREAM} (id STRING KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=2{format})
     """)
     cluster.create_topic(UNDECLARED, partitions=2)
 
@@ -180,7 +181,7 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
         second = list(for_classes(second, rng))
     with streamlog.open(tmp_path, sync="off") as cluster:
         if not has_classes:
-            create_sources(cluster)
+            create_sources(cluster, is_ksqldb=seed % 2)
         write(cluster, first)
         clean_for_most_seeds(cluster, seed)
         for number, query in enumerate(queries):
@@ -195,10 +196,16 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
         clean_for_most_seeds(cluster, seed)
         for number, query in enumerate(queries):
             plan = [row.plan for row in cluster.sql(f"EXPLAIN plain{number}")]
-            default = "ksqldb" if "semantics: ksqldb" in plan else "standard"
+            default = (
+                "ksqldb"
+                if "semantics: ksqldb" in plan
+                else "simple"
+                if "planner: simple" in plan
+                else "nested"
+            )
             for source, rules in (
-                (f"({query.text})", "standard"),
-                (f"exact{number}", "standard"),
+                (f"({query.text})", "nested"),
+                (f"exact{number}", "nested"),
                 (f"plain{number}", default),
             ):
                 rows = Counter(in_sql_types(cluster.sql(f"SELECT * FROM {source}")))

@@ -311,7 +311,7 @@ def test_push_query_yields_changes_as_they_occur(cluster):
 
 
 def test_push_query_can_group_by_headers(cluster):
-    query = "SELECT headers['host'] AS host, COUNT(*) AS n FROM clicks GROUP BY headers['host'] EMIT CHANGES"
+    query = "SELECT headers['host'] AS host, COUNT(*) AS n FROM clicks WHERE headers['host'] > '' GROUP BY 1 EMIT CHANGES"
     with cluster.producer() as producer, closing(iter(cluster.sql(query))) as changes:
         for host, count in ("a", 1), ("b", 1), ("a", 2):  # one at a time, because a batch combines updates
             producer.send("clicks", b"{}", headers=[("host", host.encode())]).result()

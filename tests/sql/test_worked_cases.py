@@ -65,7 +65,11 @@ class Case:
         records = self._cluster.topic("out")[0].read(0, max_records=1000)[self._seen :]
         self._seen += len(records)
         return [
-            (record.key and record.key.decode(), record.value and record.value.decode(), record.timestamp)
+            (
+                record.key and record.key.decode(errors="backslashreplace"),
+                record.value and record.value.decode(),
+                record.timestamp,
+            )
             for record in records
         ]
 

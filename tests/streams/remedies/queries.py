@@ -480,7 +480,8 @@ def tombstone_ignored(shop):
     with shop.cluster.producer() as producer:
         producer.send("sales", None, key=b"nobody")
     assert not list(shop.sql("SELECT * FROM counts WHERE id = 'nobody'"))
-    assert "semantics='standard'" in shop.warning("ksqldb-dialect")
+    shop.sql(query.format(quoted(shop.warning("ksqldb-dialect"), r"WITH \(.*?\)")))
+    assert list(shop.sql("SELECT n FROM counts WHERE id = 'nobody'")) == [(1,)]
 
 
 @follows("[query-differs]")
