@@ -31,6 +31,7 @@ from streamlog.streams.rows.typedefs import (
     ComputeColumn,
     OnError,
 )
+from streamlog.values.keys import NULL_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -241,6 +242,9 @@ class Program:
                 allowed="one function or expression",
             )
         format = computed_keys(self.format(key_argument(given), "key"))
+        if self.hooks.checks_keys:
+            decode = format.decode_one
+            format.decode_one = lambda key: None if key == NULL_KEY else decode(key)
         format.is_computed = True
         format.is_default = given is None
         return format

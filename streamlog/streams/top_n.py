@@ -26,6 +26,7 @@ from streamlog.streams.steps.materialize import kept_as
 from streamlog.streams.steps.top_n import Ranking, results_of, top
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.tasks.store import WINDOW_MARK, split_key
+from streamlog.values.keys import NULL_KEY
 
 TOP_KEY: Final = b"top"
 """The key of a top-N of all records or rows."""
@@ -214,7 +215,7 @@ def decoded_keys(of: StreamOrTable, keys: Bytes) -> list[Value]:
     """Decode the keys of a stream or table, without their windows."""
     if getattr(of, "windows", None) is not None:
         keys = [key and key.rpartition(WINDOW_MARK)[0] for key in keys]
-    decoded: list[Any] = of.key_format.decode(keys)
+    decoded: list[Any] = of.key_format.decode([None if key == NULL_KEY else key for key in keys])
     return decoded
 
 

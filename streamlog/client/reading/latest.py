@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress, repeat
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from streamlog import pitfalls
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.columns import Columns
 from streamlog.columns import selected_records as selected_records
-from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.client.services.cluster_clients import ClusterClients
 
 Entry = tuple[Any, ...]
 """A record's offset, timestamp and key, followed by the fields that the caller keeps."""
@@ -88,16 +89,16 @@ class LatestRecords:
         )
 
 
-def warn_of_missing_keys(topic: str, count: int) -> None:
-    """Warn that a table has ignored this many records of its topic, if there are any."""
-    if count:
-        pitfalls.warn(*missing_keys_warning(topic, count), count=count)
-
-
-def missing_keys_warning(topic: str, count: int) -> tuple[str, str, str]:
-    """Return the name, the subject and the message of that warning."""
-    message = f"it is read as a table, which ignored {plural(count, 'record')} without a key"
-    return "table-records-without-keys", f"topic {topic!r}", message
+def lacks_keys(cluster: ClusterClients, topic: str) -> bool:
+    """Return whether a topic has records, and none of them has a key."""
+    has_records = False
+    for partition in cluster.topic(topic):
+        offset = 0
+        while records := partition.read(max(offset, partition.log_start_offset), 100):
+            if any(record.key is not None for record in records):
+                return False
+            has_records, offset = True, records[-1].offset + 1
+    return has_records
 
 
 def at_offsets(part: Columns, offsets: set[int]) -> Columns:

@@ -697,7 +697,9 @@ class TopicSource:
         )
         if (table := self.captured_table()) is not None:
             parts = captured_rows(self.declared_name, table, self.partitions, parts)
-        for part in latest_records(self.name, self.partitions, parts, self._identities, expired):
+        for part in latest_records(
+            self.name, self.partitions, parts, self._identities, expired, self.is_ksqldb
+        ):
             if self.event_time is not None:
                 given, times = self._times(self.event_time, part)
                 if None in times:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.reading.latest import LatestRecords, missing_keys_warning, selected_records
+from streamlog.client.reading.latest import LatestRecords, selected_records
 from streamlog.columns import Columns
+from streamlog.errors import SqlError
 from streamlog.files.change_headers import warn_of_truncation
-from streamlog.sql.execution import warn_by_name
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
@@ -21,21 +21,29 @@ if TYPE_CHECKING:
     from streamlog.streams.for_sql.programs import Batch
 
 
+def check_row_keys(topic: str, keys: Sequence[bytes | None], values: Sequence[bytes | None]) -> None:
+    """Raise SqlError if a record of a table has a value and no key."""
+    if any(key is None and value is not None for key, value in zip(keys, values, strict=True)):
+        raise SqlError(
+            f"{topic} is read as a table, but has a record without a key. Read its topic as a stream and GROUP BY "
+            "the key, or declare the table WITH (value_format='JSON'). ksqlDB's dialect ignores such records"
+        )
+
+
 def latest_records(
     topic: str,
     partitions: int,
     parts: Iterable[Columns],
     identify: Callable[[Columns], Sequence[bytes | None] | None],
     expired: range,
+    is_ksqldb: bool,
 ) -> Iterator[Columns]:
     """Yield the latest record of each key, omitting tombstones and `expired` timestamps. See `LatestRecords`."""
     latest = LatestRecords(partitions)
-    keyless = 0
     for part in parts:
-        keyless += (part.keys or []).count(None)
+        if not is_ksqldb and None in (part.keys or ()):
+            check_row_keys(topic, part.keys or (), part.values or ())
         latest.add(part, part.values or (), part.headers or repeat(None), identities=identify(part))
-    if keyless:
-        warn_by_name(*missing_keys_warning(topic, keyless), topic)
     for partition, entries in latest.by_partition():
         rows = [entry for entry in entries if entry[3] is not None]
         if expired:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.declarations.descriptions import describe_output
+from streamlog.client.reading.latest import lacks_keys
 from streamlog.client.rows import Rows
 from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.config.durations import format_duration
@@ -92,6 +93,13 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     )
     if known.kind == "TABLE" and known.retention_ms is None and before is None:
         _check_rows_stay(context, text, made, entry)
+    if (
+        known.kind == "TABLE"
+        and not context.planner.is_ksqldb(entry)
+        and lacks_keys(context.cluster, known.topic)
+    ):
+        message = f"no record of {known.topic} has a key, so it is not a table: write CREATE STREAM, and GROUP BY the key"
+        raise error_at(text, made.at, made.width, message)
     context.catalogue.put(made.name, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 

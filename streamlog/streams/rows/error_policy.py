@@ -24,10 +24,7 @@ from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.event_time import format_time
-from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.inspection import mentions_none
 from streamlog.streams.rows.output_limits import OutputLimits
-from streamlog.streams.rows.topology import PROCESS, Node, reached
 from streamlog.streams.rows.typedefs import OnError
 
 if TYPE_CHECKING:
@@ -45,6 +42,8 @@ _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
+    needs_keys = True
+    """Whether a record without a key fails, and None is a group. SQL has its own rules for NULL."""
     late_remedy = (
         "Increase grace to include late records, or set late='topic' to keep those of a window. To count the "
         "dropped ones, call app.reset(store, include_late=True, publish=True)"
@@ -59,7 +58,7 @@ class Faults:
     def __init__(
         self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
     ) -> None:
-        self._cluster = cluster
+        self.cluster = cluster
         self.application = application
         self.subject = f"application {application!r}"
         self.log = LimitedLog("streamlog.streams", self.subject, runtime_of(cluster).clock)
@@ -109,7 +108,7 @@ class Faults:
 
     def is_in_future(self, stream_ms: int) -> bool:
         """Return whether a stream time must have come from a wrong clock."""
-        return stream_ms > runtime_of(self._cluster).clock.wall_ms() + CLOCK_SKEW_MS
+        return stream_ms > runtime_of(self.cluster).clock.wall_ms() + CLOCK_SKEW_MS
 
     def finish_run(self) -> None:
         """Log the totals of the messages that were left out."""
@@ -210,19 +209,6 @@ class Faults:
     def leave_ungrouped(self, count: int) -> None:
         """Take note of new rows that an aggregation ignores because their group is None."""
 
-    def warn_of_none_keys(self, step: Node, key: object = None) -> None:
-        """Warn that a step drops records, if its function `key` or an earlier `rekey` may have given None by accident."""
-        keys = [key]
-        if not isinstance(key, ColumnFunction):
-            earlier = reached(
-                step.parents,
-                lambda node: () if node.kind in ("rekey", PROCESS) or node.is_table else node.time_parents,
-            )
-            keys = [node.functions[0] for node in earlier if node.kind == "rekey"]
-        if any(isinstance(each, ColumnFunction) and not mentions_none(each.given) for each in keys):
-            message = "it drops the records whose computed key is None"
-            pitfalls.warn("records-without-keys", f"{self.subject}, {step!r}", message, count=0)
-
     def note_lookups(self, join: object, rows: Sequence[object]) -> None:
         """Take note of the row, or None, that each of some lookups has found."""
         if rows and not self.has_matched.get(join):
@@ -246,7 +232,7 @@ class Faults:
         last_offsets = dict(places)
         for tp, offset in places:
             if (tp, offset) not in records:
-                log = self._cluster.topic(tp.topic)[tp.partition]
+                log = self.cluster.topic(tp.topic)[tp.partition]
                 count = min(last_offsets[tp] - offset + 1, READ_RECORDS)
                 some = log.read(offset, count, isolation_level="read_uncommitted")
                 records |= {(tp, record.offset): original_of(record) for record in some}
@@ -254,5 +240,5 @@ class Faults:
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""
-        log = self._cluster.topic(partition.topic)[partition.partition]
+        log = self.cluster.topic(partition.topic)[partition.partition]
         return original_of(log.read(offset, 1, isolation_level="read_uncommitted")[0])

@@ -36,14 +36,3 @@ def may_change_arguments(function: object) -> bool:
     return bool(has_others) or any(
         step.opname != "LOAD_GLOBAL" or step.argval not in harmless for step in named
     )
-
-
-def mentions_none(function: object) -> bool:
-    """Return whether a function has the constant None, or can end without a result, and so may return it on purpose."""
-    if not isinstance(function, FunctionType):
-        return False
-    if (wrapped := getattr(function, "given", None)) is not None:
-        return mentions_none(wrapped)
-    steps = instructions_of(function.__code__)
-    # Python 3.15 loads None with LOAD_COMMON_CONSTANT, which is not in `dis.hasconst`.
-    return any("_CONST" in step.opname and step.argrepr == "None" for step in steps)

@@ -21,7 +21,6 @@ from streamlog.record import TopicPartition
 from streamlog.streams.rows.declared import declared_inputs
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
-from streamlog.streams.running.input_checks import InputChecks
 from streamlog.streams.running.planning import check_no_gap
 from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
@@ -87,7 +86,6 @@ class InputReader:
         self._failures = failures
         self._until = until
         self._clock = runtime_of(cluster).clock
-        self._checks = InputChecks(program)
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp", "headers")
@@ -300,7 +298,6 @@ class InputReader:
                 return
         buffer = self.buffers[tp]
         rule = self._timing.rules.get(tp.topic)
-        self._checks.check(columns)
         self._program.hooks.on_read(columns)
         self._on_read(columns)
         if len(columns) > 1 and "value" in self._fields:

@@ -9,14 +9,13 @@ from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.client.suggestions import Listed
-from streamlog.errors import ConfigError, StreamlogError
+from streamlog.errors import ConfigError, IllegalStateError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import format_time, to_ms
 from streamlog.streams.rows.formats import uses_registry
-from streamlog.streams.rows.topology import PROCESS, handed_on
+from streamlog.streams.rows.topology import handed_on
 from streamlog.streams.rows.windows import TimeWindows, WindowValue
 from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.joins.join_keys import KeyEncoder
@@ -24,7 +23,7 @@ from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
 from streamlog.streams.tasks.store import Store, windowed_key
 from streamlog.streams.tasks.stream_time import UNLIMITED
-from streamlog.values.keys import plain_forms, written_key
+from streamlog.values.keys import NULL_KEY, plain_forms, written_key
 from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
 
@@ -49,7 +48,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
     A windowed store has one entry for each window of a key. Look up its keys with `windows`, and copy it with
     `list(store.items())`, because a dict would keep only one window of each key. If several partitions hold the
-    same key, iteration yields it for each, and a lookup uses the lowest partition.
+    same key, iteration yields it for each, and a lookup raises `IllegalStateError`.
 
     Every access raises `IllegalStateError` if the application has never run, or has failed in the background.
 
@@ -96,7 +95,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         found = self._stored(key)
         return default if found is _MISSING else copied(found)
 
-    def _stored(self, key: object) -> Any:
+    def _stored(self, key: object, allows_shares: bool = False) -> Any:
         """Return a key's value without copying it, or `_MISSING`."""
         if self._spec.windows is not None:
             raise ConfigError(
@@ -117,19 +116,15 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             return _MISSING, 0
 
         value, partitions = self._read(look_up)
-        if partitions > 1:
-            self._warn_of_split_key(key)
+        if partitions > 1 and not allows_shares:
+            raise IllegalStateError(
+                f"{partitions} partitions of store {self._spec.name!r} have their own value for the key {key!r:.80}. "
+                "Use items() to list each, or rekey(...) the stream by that key and reset the store"
+            )
         return value
 
-    def _warn_of_split_key(self, key: object) -> None:
-        _, node = self._program.topology.stores.get(self._spec.name, (None, None))
-        if node is not None and node.kind == PROCESS:
-            message = f"several partitions have their own value for the key {key!r:.80}, and a lookup returns only one"
-            subject = f"{self._program.subject}, store {self._spec.name!r}"
-            pitfalls.warn("store-key-split", subject, message, count=0)
-
     def __contains__(self, key: object) -> bool:
-        return self._stored(key) is not _MISSING
+        return self._stored(key, allows_shares=True) is not _MISSING
 
     def __len__(self) -> int:
         if isinstance(self._spec.windows, KeyWindows):  # these stores count entries, not windows
@@ -150,9 +145,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         pairs, others = list(self._pairs()), list(iter(other.items()))
         if isinstance(other, StoreView):
             return pairs == others
-        if self._spec.windows is not None and len(pairs) != len(others):
-            return False
-        return dict(reversed(pairs)) == dict(others)  # as in a lookup, the lowest partition wins
+        return len(pairs) == len(others) and dict(pairs) == dict(others)
 
     __hash__ = object.__hash__  # the contents change, so a view is hashed by identity
 
@@ -183,6 +176,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         A key that was read from a topic is in that topic's format, and one that a step computed is not.
         """
         format = self._spec.key_format.base
+        if key is None:
+            return (NULL_KEY,)
         if isinstance(key, bytes) and not uses_registry(format):
             return (written_key(key),)
         if self._has_plain_keys:
@@ -201,12 +196,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         """Yield the keys and values without copying them."""
         low = None if start is None else self._encodings(start)[0]
         high = None if end is None else self._encodings(end)[0]
-        previous = None
         for key, value in self._read(lambda stores: sorted(self._committed(stores), key=itemgetter(0))):
             if (low is None or key >= low) and (high is None or key < high):
-                if key == previous and self._spec.windows is None:
-                    self._warn_of_split_key(self._spec.key_format.decode_one(key))
-                previous = key
                 yield self._spec.key_format.decode_one(key), value
 
     def _committed(self, stores: list[Store]) -> Iterator[tuple[bytes, Any]]:

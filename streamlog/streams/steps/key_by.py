@@ -22,6 +22,7 @@ from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate, RepartitionNode
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows, with_null_keys
 from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import WINDOW_MARK
 
@@ -44,7 +45,7 @@ class KeyedInput(NamedTuple):
 
 
 class GroupingRule(NamedTuple):
-    """The rule that assigns rows to groups. Rows whose group is None are dropped.
+    """The rule that assigns rows to groups. In SQL, rows whose group is None are dropped.
 
     Attributes:
         key: A column that computes the group from the value, or a function that returns the group of each row.
@@ -176,8 +177,12 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
         indexes = some.keys
         groups = key(rows if len(some) == len(rows) else rows.at(indexes))
     if not grouping.keeps_ungrouped and has_none(groups):
-        task.faults.drop(groups.count(None))
-        task.faults.warn_of_none_keys(node, key)
+        if not task.faults.needs_keys:
+            task.faults.drop(groups.count(None))
+        elif isinstance(key, ColumnFunction) or has_computed_keys(node):
+            groups = with_null_keys(groups)
+        else:
+            keyed_rows(task, some.with_keys(groups), node)
     if len(some) < len(rows):
         groups = list(map(dict(zip(indexes, groups, strict=True)).get, every))
     if not grouping.keeps_windows:

@@ -28,6 +28,7 @@ from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.global_aggregate import AggregationSpec, in_time, open_time_ms, report_late_reads
 from streamlog.streams.steps.late_records import Read, has_input_records, read_at
+from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows, with_null_keys
 from streamlog.streams.steps.partials import NO_WINDOW, RowPartial, WindowPartials, merged
 from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
@@ -231,14 +232,17 @@ class LocalAggregate:
     def _columns(self, rows: RowBatch, *others: ColumnFunction) -> tuple[list[Any], Columns, RowBatch]:
         """Return the keys, the columns to aggregate followed by `others`, and their rows.
 
-        Rows without a key or a value are dropped.
+        Rows without a value are dropped.
         """
         if has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
         rows = self._task.owned(self._node, rows)
         wanted = [*self._arguments, *others]
         column = self._spec.key
+        needs_keys = self._task.faults.needs_keys
         if column is None:
+            if needs_keys and has_none(rows.keys):
+                rows = self._with_keys(rows)
             results, rows = all_computed(self._task, wanted, rows, self._node) if wanted else ([], rows)
             keys: list[Any] = rows.keys
         else:
@@ -249,14 +253,20 @@ class LocalAggregate:
                 numbers.check(keys)
             keys = self.quotes.applied(keys)
             keys = written_keys(keys) if numbers is not None and numbers.needs_encoding else _countable(keys)
-        if keys is not rows.shown and has_none(keys):
+        if needs_keys and column is not None and has_none(keys):
+            keys = with_null_keys(keys)
+        elif not needs_keys and keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]
             self._drop(there.count(False))
-            self._task.faults.warn_of_none_keys(self._node, column)
             keys = list(compress(keys, there))
             results = [list(compress(result, there)) for result in results]
             rows = rows.where(there)
         return keys, [*map(results.__getitem__, self._positions), *results[len(self._arguments) :]], rows
+
+    def _with_keys(self, rows: RowBatch) -> RowBatch:
+        if has_computed_keys(self._node):
+            return rows.with_keys(with_null_keys(rows.keys))
+        return keyed_rows(self._task, rows, self._node)
 
     def _drop(self, count: int) -> None:
         """Count rows that have no key."""

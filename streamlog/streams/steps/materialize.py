@@ -8,6 +8,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
+from streamlog.streams.steps.missing_keys import NO_KEY, NO_ROW_KEY, check_has_keys, keyed_rows
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable
 
@@ -23,13 +24,19 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
 
     def open(task: Task) -> Operate:
         store = task.store(spec)
+        has_keys = kind != "table"
 
         def operate(rows: RowBatch) -> RowBatch:
+            nonlocal has_keys
             if has_none(rows.keys):
-                has_key = [key is not None for key in rows.keys]
-                task.faults.drop(has_key.count(False))
-                task.faults.warn_of_none_keys(node)
-                rows = rows.where(has_key)
+                if not has_keys and parent.topic is not None:
+                    check_has_keys(task.faults.cluster, parent.topic)
+                    has_keys = True
+                if task.faults.needs_keys:
+                    rows = keyed_rows(task, rows, node, NO_ROW_KEY if kind == "table" else NO_KEY)
+                else:
+                    task.faults.drop(rows.keys.count(None))
+                    rows = rows.where([key is not None for key in rows.keys])
             if not len(rows):
                 return rows
             keys: list[Any] = rows.keys

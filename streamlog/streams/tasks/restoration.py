@@ -17,7 +17,6 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
 from streamlog.streams.tasks.replaced_rows import ReplacedRows
 
@@ -52,7 +51,7 @@ def restore(
 
     folds = task.folds
     for node in task.plan.nodes:
-        if isinstance(node, LookupNode) and (spec := node.replaced_rows) is not None:
+        if (spec := getattr(node, "replaced_rows", None)) is not None:
             place = TopicPartition(program.log_topic(spec), task.partition)
             fold = folds.setdefault(spec.name, LoggedStore(spec, ReplacedRows(), place))
             await_end(cluster, place)

@@ -25,6 +25,7 @@ from streamlog.sql.conversions import IGNORED, MISREAD, report_nulls
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
+from streamlog.sql.formats.record_batches import check_row_keys
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
@@ -452,6 +453,8 @@ class RowDecoder:
         keys = batch.stored_keys
         if self._side.source.check_keys is not None:
             self._side.source.check_keys(keys)
+        if self._side.is_table and not self._side.source.is_ksqldb and has_none(keys):
+            check_row_keys(self._side.source.name, keys, batch.records)
         if self._side.checks_keys:
             self._check_keys(batch, keys)
         if self._side.versions_advice:

@@ -35,7 +35,6 @@ from streamlog.sql.persistent.planner import (
 )
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
-from streamlog.sql.persistent.workers.view_versions import check_view_versions
 from streamlog.streams.for_sql.running import Committed, Writers
 
 if TYPE_CHECKING:
@@ -170,7 +169,6 @@ class CatchUp:
         with suppress(AuthorizationError, UnknownTopicOrPartitionError):
             if not _has_join(entry.query or "") or self.cluster.consumer_group(entry.name).offsets():
                 return
-            check_view_versions(self.cluster, self._planner, entry)
             outputs = {self._planner.output(writer) for writer in self._planner.feeding(list(tables))}
             early = tuple(
                 name

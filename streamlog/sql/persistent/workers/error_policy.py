@@ -158,6 +158,7 @@ class QueryFaults(Faults):
         nulls: The values of the current batch that became NULL. Pass this to `conversions.collecting`.
     """
 
+    needs_keys = False
     late_remedy = "Increase the GRACE PERIOD to include late records"
 
     def __init__(
@@ -259,9 +260,6 @@ class QueryFaults(Faults):
     def leave_ungrouped(self, count: int) -> None:
         report_nulls(f"{IGNORED}with NULL in GROUP BY", count, None)
 
-    def warn_of_none_keys(self, step: object, key: object = None) -> None:
-        """Do nothing, because SQL has its own rules and warnings for NULL keys."""
-
     def miss(self, count: int) -> None:
         self._on_commit(QueryStatus(skipped={MISSED: Problem(count, "the result lacks them", None)}))
 
@@ -279,8 +277,8 @@ class QueryFaults(Faults):
         place = (record.topic, record.partition, record.offset) if record.topic else None
         if self._entry is not None:
             if topic is not None and not self._has_letter_topic:
-                if topic not in self._cluster.topics:
-                    topics = DerivedTopics(self._cluster, self._inputs)
+                if topic not in self.cluster.topics:
+                    topics = DerivedTopics(self.cluster, self._inputs)
                     topics.create(topic, 1, topics.for_letters(OUTPUT))
                 self._has_letter_topic = True
             self.log.error(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
-from streamlog.client.reading.latest import LatestRecords, at_offsets, warn_of_missing_keys
+from streamlog.client.reading.latest import LatestRecords, at_offsets
 from streamlog.columns import FIELDS, Columns
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.arguments import described
@@ -24,6 +24,7 @@ from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSp
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.steps.joins.join_keys import KeyEncoder, SpellingCheck, in_format
 from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner
+from streamlog.streams.steps.missing_keys import NO_ROW_KEY, check_has_keys, has_computed_keys, keyed_rows
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import Store, stored_keys
@@ -96,9 +97,13 @@ class GlobalTables:
     def _apply(self, columns: Columns) -> None:
         self._key_formats[columns.topic].check_keys(columns.keys or [], columns.headers)
         judge = partial(self._judge, TopicPartition(columns.topic, columns.partition))
-        keyless = take_rows(self._faults.application, self.stores[columns.topic], columns, judge)
-        self._faults.drop(keyless)
-        warn_of_missing_keys(columns.topic, keyless)
+        if take_rows(self._faults.application, self.stores[columns.topic], columns, judge):
+            check_has_keys(self._faults.cluster, columns.topic)
+            for offset, key, value in zip(
+                columns.offsets, columns.keys or [], columns.values or [], strict=True
+            ):
+                if key is None and value is not None:
+                    judge(offset, LookupError(NO_ROW_KEY))
 
     def _judge(self, place: TopicPartition, offset: int, error: Exception) -> None:
         """Handle an undecodable row. It is read again at every start, so it is not a dead letter."""
@@ -132,6 +137,7 @@ def join_global(
     if chosen is None:
         stream = in_format(stream, table.spec.key_format)
     format = None if value is None else program.format(value, "value")
+    needs_keys = chosen is None and not has_computed_keys(stream.node)
     numbers = program.key_numbers(word)
 
     def open(task: Task) -> Operate:
@@ -142,7 +148,7 @@ def join_global(
         def operate(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
-            rows = task.owned(node, rows)
+            rows = task.owned(node, keyed_rows(task, rows, node) if needs_keys else rows)
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)

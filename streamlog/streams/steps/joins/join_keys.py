@@ -21,6 +21,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows
 from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
 from streamlog.values.keys import spelling_of, written_key
@@ -235,16 +236,22 @@ def guard_merge(node: Node, program: ProgramBuilder, formats: list[Format], resu
 
 
 def guard(node: Node, program: ProgramBuilder, formats: list[Format], has_windows: bool) -> None:
-    """Add a `SpellingCheck` to the node of a join, whose parents are the two sides."""
-    if has_windows or not program.hooks.checks_keys:
+    """Add the check for missing keys and a `SpellingCheck` to the node of a join, whose parents are the two sides."""
+    if not program.hooks.checks_keys:
         return
+    needs_keys = [not (parent.is_table or has_computed_keys(parent)) for parent in node.parents]
     open_join = node.open
 
     def open(task: Task) -> Operate:
         join, check = open_join(task), SpellingCheck(node, formats)
+        check.is_done = has_windows
         stores = [parent.store if parent.is_table else None for parent in node.parents]
 
         def operate(*inputs: RowBatch | None) -> Any:
+            inputs = tuple(
+                keyed_rows(task, rows, node) if rows and needs else rows
+                for rows, needs in zip(inputs, needs_keys, strict=True)
+            )
             if not check.is_done:
                 for side, (rows, spec) in enumerate(zip(inputs, stores, strict=True)):
                     check.add(side, rows.keys if rows else ())
