@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, islice
 from typing import IO, Any, BinaryIO
 
 import msgspec
@@ -21,6 +22,7 @@ from streamlog.errors.wording import readable, readable_lines
 from streamlog.runtime import platform
 
 _DIGITS = frozenset("0123456789")
+_LAYOUT_ROWS_MAX = 1_000
 _PADDED_CHARACTERS_MAX = 200
 """A longer cell is printed whole, but the other rows are not padded to its width."""
 
@@ -72,18 +74,32 @@ class Terminal:
         encoded = msgspec.json.encode(document)
         self.json_text(msgspec.json.format(encoded, indent=2) if self.is_terminal else encoded)
 
+    def documents(self, documents: Iterable[Any]) -> None:
+        """Print a JSON array. Except on a terminal, each item is printed as soon as it is known."""
+        if self.is_terminal:
+            return self.document(list(documents))
+        self.out.write(b"[")
+        for number, document in enumerate(documents):
+            self.out.write(b"," * bool(number) + msgspec.json.encode(document))
+        self.out.write(b"]\n")
+
     def table(self, columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
-        """Print a table. Columns that hold only numbers are right-aligned."""
+        """Print a table. Columns that hold only numbers are right-aligned.
+
+        The layout for an iterator depends only on its first rows, so that the others need not be in memory.
+        """
         columns, title = list(map(readable, columns)), readable(title)
-        cells = [[readable(show(cell)) for cell in row] for row in rows]
+        rest = ([readable(show(cell)) for cell in row] for row in rows)
+        cells = list(islice(rest, _LAYOUT_ROWS_MAX if isinstance(rows, Iterator) else None))
+        is_whole = len(cells) < _LAYOUT_ROWS_MAX or not isinstance(rows, Iterator)
         right = [bool(cells) and all(is_number(row[i]) for row in cells) for i in range(len(columns))]
-        if self.is_terminal and self._rich_table(columns, cells, right, title):
+        if self.is_terminal and is_whole and self._rich_table(columns, cells, right, title):
             return
         if title:
             self.line(title)
         widths = [max(len(column), *(len(row[i]) for row in cells), 0) for i, column in enumerate(columns)]
         widths = [min(width, _PADDED_CHARACTERS_MAX) for width in widths]
-        for row in [list(columns), *cells]:
+        for row in chain([list(columns)], cells, rest):
             padded = [
                 cell.rjust(width) if to_right else cell.ljust(width)
                 for cell, width, to_right in zip(row, widths, right, strict=True)

@@ -16,7 +16,6 @@ from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
 from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
-from streamlog.cluster.readonly.share_groups import stored_share_groups
 from streamlog.cluster.share_groups import call, group_names, log_range, start_event
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
@@ -57,7 +56,7 @@ class LocalShareGroups:
         if is_broker_cluster(backend):
             return group_names(backend)
         if backend.kind == "reader":
-            return [name for name, view in stored_share_groups(backend).items() if view.exists]
+            return [name for name, view in backend.share_states.views().items() if view.exists]
         names: list[str] = cast("Guest", backend).call("share_groups", returns=list[str])
         return names
 
@@ -66,7 +65,7 @@ class LocalShareGroups:
         if SHARE_STATE_TOPIC not in backend.topics:
             return _UNUSED
         if backend.kind == "reader":
-            return stored_share_groups(cast("ClusterReader", backend)).get(group_id, _UNUSED)
+            return cast("ClusterReader", backend).share_states.view(group_id) or _UNUSED
         view: events.ShareGroupView = call(self._brokers, group_id, events.DescribeShareGroup(with_spans))
         return view
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
-from itertools import islice
+from itertools import chain, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict
@@ -144,22 +146,34 @@ def run_jobs(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
         group, contents = cluster.share_group(name), _Contents(cluster)
-        jobs: list[dict[str, Any]] = [
+        jobs = (
             {"state": state} | described_job(job) | contents.readable(job.topic, job.key, job.value)
             for state in states
             for job in islice(group.jobs(state), arguments.limit)
-        ]
-    if terminal.json:
-        terminal.document(jobs)
-    elif jobs:
+        )
         titles = ["job", "state", "attempts", "uncounted"]
         titles += [title for state in states for title in STATE_COLUMNS[state]]
         titles += ["key", "value"]
-        rows = [_job_cells(terminal, job) for job in jobs]
-        terminal.table(titles, [[row[title] for title in titles] for row in rows])
-    else:
-        terminal.note(f"queue {name} has no {arguments.state or 'unfinished'} jobs")
+        none = f"queue {name} has no {arguments.state or 'unfinished'} jobs"
+        _print_jobs(terminal, jobs, titles, lambda job: itemgetter(*titles)(_job_cells(terminal, job)), none)
     return 0
+
+
+def _print_jobs(
+    terminal: Terminal,
+    jobs: Iterator[dict[str, Any]],
+    titles: Sequence[str],
+    cells_of: Callable[[dict[str, Any]], Sequence[object]],
+    none: str,
+) -> None:
+    """Print jobs while they are read, or the note `none`."""
+    first = list(islice(jobs, 1))  # an error must precede the output
+    if terminal.json:
+        terminal.documents(chain(first, jobs))
+    elif first:
+        terminal.table(titles, map(cells_of, chain(first, jobs)))
+    else:
+        terminal.note(none)
 
 
 def _job_cells(terminal: Terminal, job: dict[str, Any]) -> dict[str, object]:
@@ -187,34 +201,24 @@ def run_failed(arguments: argparse.Namespace, terminal: Terminal) -> int:
             letters = (letter for letter in letters if (letter.partition, letter.offset) in chosen)
         contents = _Contents(cluster)
         read = contents.stored if terminal.json else contents.readable
-        jobs: list[dict[str, Any]] = []
-        for letter in islice(letters, arguments.limit):
-            facts = described_failure(letter)
-            jobs.append(facts | read(facts["topic"], letter.key, letter.value))
-    if terminal.json:
-        terminal.document(jobs)
-    elif arguments.jobs:
-        for number, job in enumerate(jobs):
-            if number:
-                terminal.line()
-            _print_failure(terminal, job)
-    elif jobs:
-        rows = [
-            (
-                job["name"],
-                when(job["failed_ms"] or -1),
-                job["attempts"],
-                job["topic"],
-                job["job"],
-                job["key"],
-                _cell(terminal, job["value"]),
-                _cell(terminal, job["error"]),
-            )
-            for job in jobs
-        ]
-        terminal.table(("job", "failed", "attempts", "topic", "letter", "key", "value", "error"), rows)
-    else:
-        terminal.note(f"queue {name} has no failed jobs")
+        jobs = (
+            (facts := described_failure(letter)) | read(facts["topic"], letter.key, letter.value)
+            for letter in islice(letters, arguments.limit)
+        )
+        if arguments.jobs and not terminal.json:
+            for number, job in enumerate(jobs):
+                if number:
+                    terminal.line()
+                _print_failure(terminal, job)
+            return 0
+
+        def cells_of(job: dict[str, Any]) -> list[object]:
+            facts = [job[name] for name in ("attempts", "topic", "job", "key")]
+            texts = [_cell(terminal, job[name]) for name in ("value", "error")]
+            return [job["name"], when(job["failed_ms"] or -1), *facts, *texts]
+
+        titles = "job", "failed", "attempts", "topic", "letter", "key", "value", "error"
+        _print_jobs(terminal, jobs, titles, cells_of, f"queue {name} has no failed jobs")
     return 0
 
 
@@ -257,28 +261,23 @@ def run_scheduled(arguments: argparse.Namespace, terminal: Terminal) -> int:
         [name] = _names(cluster, arguments)
         contents = _Contents(cluster)
         read = contents.stored if terminal.json else contents.readable
-        jobs: list[dict[str, Any]] = [
+        jobs = (
             described_schedule(cluster, job) | read(job.topic, job.key, job.value)
             for job in islice(cluster.share_group(name).scheduled(), arguments.limit)
-        ]
-    if terminal.json:
-        terminal.document(jobs)
-    elif jobs:
-        rows = [
-            (
+        )
+
+        def cells_of(job: dict[str, Any]) -> list[object]:
+            facts = [job[name] for name in ("repeats", "topic", "key")]
+            return [
                 job["id"],
                 when(job["due_ms"]),
                 _age(job["overdue"]),
-                job["repeats"],
-                job["topic"],
-                job["key"],
+                *facts,
                 _cell(terminal, job["value"]),
-            )
-            for job in jobs
-        ]
-        terminal.table(("id", "due", "overdue", "repeats", "topic", "key", "value"), rows)
-    else:
-        terminal.note(f"queue {name} has no scheduled jobs")
+            ]
+
+        titles = "id", "due", "overdue", "repeats", "topic", "key", "value"
+        _print_jobs(terminal, jobs, titles, cells_of, f"queue {name} has no scheduled jobs")
     return 0
 
 

@@ -252,9 +252,7 @@ class StoredSurvey(Survey):
             yield group.group_id, group.machine.current_offsets(None, topics)
 
     def _queues(self) -> Iterable[tuple[str, ShareGroupView]]:
-        from streamlog.cluster.readonly.share_groups import stored_share_groups
-
-        return stored_share_groups(self._cluster).items()
+        return self._cluster.share_states.views().items()
 
 
 def _by_topic(offsets: Mapping[TopicPartition, int]) -> dict[str, dict[int, int]]:

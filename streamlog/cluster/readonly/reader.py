@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.readonly.share_groups import StoredShareGroups
     from streamlog.storage.verification import Dumped
 
 TOPIC_METRICS: Final = "kafka.server:type=BrokerTopicMetrics,name="
@@ -333,14 +334,19 @@ class ClusterReader:
             if mark != self._image_mark:
                 with stores.metadata.snapshot() as snapshot:
                     self.image_offset = load_image(snapshot, self._image, self.image_offset)
-                self._drop_deleted_meters()
+                self._drop_deleted_topics()
                 self._image_mark = mark
         return self._image
 
-    def _drop_deleted_meters(self) -> None:
+    def _drop_deleted_topics(self) -> None:
         for name in self._meters.copy().keys() - self._image.topics.keys():
             self.metrics.remove(topic=name)
             self._meters.pop(name, None)
+        for log_id, partition in self._partitions.copy().items():
+            topic = self._image.topics.get(partition.topic)
+            if topic is None or topic.topic_id != partition.topic_id:
+                self._partitions.pop(log_id, None)
+                self._watermarks.pop(log_id, None)
 
     @property
     def topics(self) -> dict[str, TopicImage]:
@@ -411,6 +417,13 @@ class ClusterReader:
 
     def _topic_meter(self, topic: str, metric: str) -> Meter:
         return self.metrics.meter(TOPIC_METRICS + metric, topic=topic)
+
+    @cached_property
+    def share_states(self) -> StoredShareGroups:
+        """The state of the share groups."""
+        from streamlog.cluster.readonly.share_groups import StoredShareGroups  # slow to import
+
+        return StoredShareGroups(self)
 
     @cached_property
     def _request_times(self) -> RequestTimes:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import os
 from datetime import datetime
+from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 import streamlog
+from streamlog.client.queues import listings
+from streamlog.cluster.readonly import share_groups
 from streamlog.core.share.schedule_topic import schedule_name
+from streamlog.errors import StreamlogError
 from tests.support.busy_queue import COUNTS, busy_queue
 
 IDLE = {**COUNTS, "waiting": 9, "running": 0, "members": 0}
@@ -144,3 +149,33 @@ def test_verify_dump_backup_and_restore(filled: Any, tmp_path: Path) -> None:
         cluster.share_group("mailers", "emails").consumer() as consumer,
     ):
         assert len(consumer.poll(30, 100)) == 9
+
+
+def test_list_decodes_each_queue_a_fixed_number_of_times(cli: Any, store: str) -> None:
+    with streamlog.open(store, sync="off") as cluster:
+        for number in range(20):
+            cluster.share_group(f"q{number}", [cluster.declare_topic(f"t{number}", partitions=2)])
+    with mock.patch.object(share_groups, "ShareMachine", wraps=share_groups.ShareMachine) as machines:
+        assert len(cli("queues", "list", "--json").json) == 20
+    assert 20 <= machines.call_count <= 8 * 20
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_jobs_are_printed_while_they_are_read(cli: Any, store: str, options: tuple[str, ...]) -> None:
+    with streamlog.open(store, sync="off") as cluster:
+        jobs = cluster.declare_topic("jobs", value=int, partitions=2)
+        cluster.share_group("q", [jobs])
+        with cluster.producer() as producer:
+            producer.send_many(jobs, [(None, number) for number in range(1_500)])
+    printed = cli("queues", "jobs", "q", *options)
+    assert len(printed.json if options else printed.text.splitlines()[1:]) == 1_500
+    described = listings.described_job
+    calls = count()
+
+    def fail_late(job: Any) -> Any:
+        if next(calls) == 1_200:
+            raise StreamlogError("too late")
+        return described(job)
+
+    with mock.patch.object(listings, "described_job", fail_late):
+        assert cli("queues", "jobs", "q", *options).text.count("waiting") == 1_200
