@@ -6,13 +6,15 @@ creates clients or topics names `services.cluster_clients.ClusterClients`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from typing_extensions import TypeVarTuple, Unpack
 
 from streamlog.client.components import Components, ComponentT
 from streamlog.runtime import new_process_lock
+from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -157,6 +159,23 @@ def component_of(
     if component is None:
         component = components.keep(kind, arguments, kind(without_handle(cluster), *arguments))
     return component
+
+
+def topic_component_of(
+    cluster: ClusterT, kind: Callable[[ClusterT, str], ComponentT], topic: str
+) -> ComponentT:
+    """Like `component_of`, for a cache that is dropped some time after its topic has been deleted."""
+    components = cluster._components
+    component = components.find(kind, (topic,))
+    if component is None:
+        created = kind(without_handle(cluster), topic)
+        component = components.keep_for_topic(kind, topic, created, partial(_topic_names, cluster))
+    return component
+
+
+def _topic_names(cluster: ClusterCore) -> Container[str]:
+    check_may_block()
+    return cluster._backend.topics
 
 
 class _Callback(NamedTuple):

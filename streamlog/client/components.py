@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Protocol, TypeVar, cast
 
+from streamlog.client.deleted_topics import DeletedTopics
 from streamlog.runtime import call_all
 
 
@@ -24,6 +25,8 @@ class Components:
 
     def __init__(self) -> None:
         self._by_key: dict[object, Component] = {}
+        self._kinds_by_topic: dict[str, set[object]] = {}
+        self._deleted = DeletedTopics()
 
     def add(self, component: Component) -> Callable[[], None]:
         """Register a component, and return a function that unregisters it."""
@@ -38,6 +41,21 @@ class Components:
     def keep(self, kind: Callable[..., ComponentT], arguments: object, created: ComponentT) -> ComponentT:
         """Register a component for `find` and return it, or return the one that another thread registered first."""
         return cast("ComponentT", self._by_key.setdefault((kind, arguments), created))
+
+    def keep_for_topic(
+        self,
+        kind: Callable[..., ComponentT],
+        topic: str,
+        created: ComponentT,
+        existing: Callable[[], Container[str]],
+    ) -> ComponentT:
+        """Like `keep`, for a component that is dropped some time after its topic has been deleted."""
+        if topic not in self._kinds_by_topic:
+            for name in self._deleted.among(self._kinds_by_topic, existing):
+                for other in list(self._kinds_by_topic.pop(name, ())):
+                    self._remove((other, (name,)))
+        self._kinds_by_topic.setdefault(topic, set()).add(kind)
+        return self.keep(kind, (topic,), created)
 
     def of_type(self, kind: type[ComponentT]) -> list[ComponentT]:
         """Return the components that are instances of a class."""

@@ -87,6 +87,8 @@ class ProducerTraffic:
         self._producer = producer
         self._rates = _Rates(now_ms)
         self._topics: dict[str, TopicTraffic] = {}
+        self._deleted = TopicTraffic()
+        """The sum of the topics that no longer exist."""
         self.requests = 0  # incremented by the producer
         # For each completed batch: record count, bytes batched, bytes sent and latency in microseconds.
         self._batches: deque[tuple[int, int, int, int]] = deque(maxlen=RESERVOIR_VALUES_MAX)
@@ -123,6 +125,13 @@ class ProducerTraffic:
         """Count records that are being resent. The dispatcher calls this under its lock."""
         self._topic(topic).retries += records
 
+    def forget_topic(self, name: str) -> None:
+        """Drop the metrics of a deleted topic, and keep the totals."""
+        if (traffic := self._topics.pop(name, None)) is not None:
+            self._deleted.records += traffic.records
+            self._deleted.errors += traffic.errors
+            self._deleted.retries += traffic.retries
+
     def _topic(self, name: str) -> TopicTraffic:
         traffic = self._topics.get(name)
         return self._topics.setdefault(name, TopicTraffic()) if traffic is None else traffic
@@ -133,9 +142,9 @@ class ProducerTraffic:
 
     def read(self, now_ms: int) -> Iterator[Reading]:
         topics = self._topics.copy()
-        retries = sum([traffic.retries for traffic in topics.values()])
-        records = sum([traffic.records for traffic in topics.values()])
-        errors = sum([traffic.errors for traffic in topics.values()])
+        retries = sum([traffic.retries for traffic in topics.values()], self._deleted.retries)
+        records = sum([traffic.records for traffic in topics.values()], self._deleted.records)
+        errors = sum([traffic.errors for traffic in topics.values()], self._deleted.errors)
         batches = list(self._batches)
         latencies = [us / 1_000 for _, _, _, us in batches]
         sizes = [sent for _, _, sent, _ in batches]

@@ -29,6 +29,7 @@ from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
 from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.backends.local.sender import Sender
+from streamlog.client.deleted_topics import DeletedTopics
 from streamlog.client.producing import write_hooks
 from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.producing.expiry import ExpiredRecords
@@ -92,6 +93,7 @@ class RecordAccumulator:
         self._loop = loop
         self._runtime = backend.runtime
         self._images = backend.topics
+        self._deleted_topics = DeletedTopics()
         self._default_timeout_ms = config.delivery_timeout_ms + DELIVERY_GRACE_MS
         self._pool = BufferPool(self.sender, loop)
         self._gate = self._pool.gate
@@ -203,8 +205,17 @@ class RecordAccumulator:
             if former.image is fresh.image or self._images.get(topic, fresh.image) is not fresh.image:
                 return former  # other threads may have chosen partitions that only `former` has
             self._close_and_send(former.open_batches())  # send the earlier records first
+        else:
+            self._forget_deleted_topics()
         self.topics[topic] = fresh
         return fresh
+
+    def _forget_deleted_topics(self) -> None:
+        for name in self._deleted_topics.among(self.topics, lambda: self._images):
+            if not self.topics[name].open_batches():
+                del self.topics[name]
+                self.sender.topic_codecs.pop(name, None)
+                self.sender.traffic.forget_topic(name)
 
     def _topic_config(self, topic: str) -> TopicConfig:
         return self._backend.topic_config(topic)

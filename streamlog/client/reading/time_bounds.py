@@ -76,6 +76,19 @@ class Blocks:
             block -= 1
         return range(offsets.start, block * BLOCK_OFFSETS)
 
+    def end_of_older(self, offsets: range, until_ms: int) -> int:
+        """Like `trimmed`, but return the exact offset after the last record of that time or an earlier one."""
+        tail = self.trimmed(offsets, until_ms)[-BLOCK_OFFSETS:]
+        end = tail.start
+        for part in self._follower.read_spans([(self._number, tail)], _TIMES):
+            older = [
+                offset
+                for offset, time in zip(part.offsets, part.timestamps or (), strict=True)
+                if time <= until_ms
+            ]
+            end = older[-1] + 1 if older else end
+        return end
+
     def last(self, offsets: range, step: int, times: range) -> tuple[list[tuple[int, range]], range]:
         """Examine the blocks at the end of a range: those that are known and, if none helps, about `step` more offsets.
 

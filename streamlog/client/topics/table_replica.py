@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster_core import backend_of, component_of, components_of, runtime_of
+from streamlog.client.cluster_core import runtime_of, topic_component_of
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.indexed_keys import IncompleteIndexError, has_index
@@ -56,8 +56,6 @@ GARBAGE_BYTES: Final = 1 << 20
 """A copy with deleted rows is rebuilt when it exceeds twice its initial size by this much."""
 INDEX_CHECK_MS: Final = 1_000
 """The time within which a process that has a copy notices a new index. A check would slow down each lookup."""
-VISITS_PER_LOAD: Final = 16
-"""The average number of other tables that are checked for deletion when one is first loaded."""
 
 
 class _Ends(Struct, frozen=True):
@@ -70,7 +68,7 @@ class _Ends(Struct, frozen=True):
 
 def replica_of(cluster: ClusterClients, topic: str) -> TableReplica:
     """Return the cluster's replica of a topic. A forked child gets a new one."""
-    return component_of(cluster, TableReplica, topic)
+    return topic_component_of(cluster, TableReplica, topic)
 
 
 class TableReplica:
@@ -279,7 +277,6 @@ class TableReplica:
         self._rows = None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
             self._follower.close()
-            component_of(self._cluster, _DeletedTables).free_if_due()
             rows = None
             self._topic_id = topic_id
             self._retry_ms = 0
@@ -360,29 +357,6 @@ class TableReplica:
                 passes = passes and (check is None or check.accepts(part))
                 self._add(rows, part if keys is None else spelling.select(part, keys))
         return rows, passes, progress
-
-
-class _DeletedTables:
-    """Frees the rows of topics that no longer exist, since no lookup may ever notice that."""
-
-    def __init__(self, cluster: ClusterClients) -> None:
-        self._cluster = cluster
-        self._loads_to_skip = 0
-
-    def close(self) -> None:
-        """Do nothing, since the cluster closes each replica."""
-
-    def free_if_due(self) -> None:
-        """Count the first load of a table. The more tables there are, the more loads share one search."""
-        if self._loads_to_skip > 0:
-            self._loads_to_skip -= 1
-            return
-        loaded = [other for other in components_of(self._cluster).of_type(TableReplica) if other._rows]
-        self._loads_to_skip = len(loaded) // VISITS_PER_LOAD
-        topics = backend_of(self._cluster).topics if loaded else {}
-        for other in loaded:
-            if other._topic not in topics:
-                other.close()
 
 
 def _retained(records: list[Record], views: Sequence[ReplicaState]) -> list[Record]:

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster_core import check_open, component_of, runtime_of
+from streamlog.client.cluster_core import check_open, runtime_of, topic_component_of
 from streamlog.client.handles import OMITTED, selection
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.latest import selected_records
@@ -33,6 +33,8 @@ BATCH_RECORDS: Final = 160
 """The number of records that are decoded together. Their objects are too few to start a garbage collection."""
 RETRIED_RECORDS_MAX: Final = 10_000
 """The limit of the growing pages in which `last` searches past unreadable records."""
+BUSY_OFFSETS_MAX: Final = 20
+"""The number of timestamps that are scanned in the time that the index takes to read one record."""
 SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
 Start = tuple[str, Sequence["ReplicaState"]]
@@ -218,7 +220,7 @@ class TopicReading:
 
     def _blocks(self, follower: LogFollower, number: int) -> Blocks:
         topic_id, views = self.fix_start()
-        return component_of(self.cluster, TimeBounds, self.topic).blocks(
+        return topic_component_of(self.cluster, TimeBounds, self.topic).blocks(
             follower, topic_id, number, views[number]
         )
 
@@ -238,7 +240,7 @@ class TopicReading:
     ) -> Iterator[Columns]:
         """Yield the key's records from the topic's index, and remove from `unread` what that has covered.
 
-        With `newest`, each partition is read backward, that many records first, until the caller empties its range.
+        With `newest`, each partition is read backward, that many records first, and the caller may shorten its range.
         """
         forms = self._decoder.spelling.forms
         if forms is None or self._keys is None:
@@ -254,10 +256,13 @@ class TopicReading:
             unread.pop(number, None)
 
         def pages_of(number: int) -> Iterator[Columns]:
-            for part, rest in index.pages(topic_id, number, unread[number], search, newest):
-                unread[number] = rest
-                yield part
-                if not unread[number]:
+            while unread[number]:
+                for part, rest in index.pages(topic_id, number, unread[number], search, newest):
+                    unread[number] = range(max(rest.start, unread[number].start), rest.stop)
+                    yield part
+                    if not unread[number] or unread[number].stop < rest.stop:
+                        break
+                else:
                     break
             del unread[number]
 
@@ -337,10 +342,16 @@ class TopicReading:
     def _newest(self, follower: LogFollower, page: Page) -> list[Record]:
         """Fill a page. Each partition is read backward, until the time index shows that its rest is older."""
         unread = self._ranges(follower)
+        whole = dict(unread)
+        end = page.end or self._until
         for part in self._indexed(unread, self.fix_start(), page.size):
             page.add(self._matching(part))
+            number = part.partition
+            if end is not None and number in whole and _is_busy_after(part, end[0]):
+                stop = self._blocks(follower, number).end_of_older(whole.pop(number), end[0])
+                unread[number] = range(unread[number].start, min(unread[number].stop, stop))
             unread |= self._narrowed(follower, {part.partition: unread[part.partition]}, page.start)
-        unread = self._trimmed(follower, unread, page.end or self._until)
+        unread = self._trimmed(follower, unread, end)
         step = page.size
         while unread := {number: offsets for number, offsets in unread.items() if offsets}:
             if step > page.size and self._keys is None:
@@ -400,6 +411,12 @@ class TopicReading:
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
         return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')
+
+
+def _is_busy_after(part: Columns, time_ms: int) -> bool:
+    """Return whether a key's records are after a time, and so close together that a search by time is faster."""
+    is_busy = len(part) > 1 and part.offsets[-1] - part.offsets[0] < BUSY_OFFSETS_MAX * len(part)
+    return is_busy and min(part.timestamps or ()) > time_ms
 
 
 def decoded_singly(decoder: RecordDecoder, records: Iterable[Record], remedy: str) -> Iterator[Batch]:

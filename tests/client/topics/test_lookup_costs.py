@@ -1,15 +1,18 @@
 """The shortcuts of lookups and counters."""
 
+import gc
 import tracemalloc
-from unittest import mock
+from collections import Counter
 
 import pytest
 
 from streamlog import serde
+from streamlog.client.deleted_topics import DeletedTopics
 from streamlog.client.topics import table_replica
 from streamlog.client.topics.topic import records_of
 from streamlog.client.write_check import WriteCheck
 from tests.aio.clusters import outcome_of
+from tests.support.backend_kinds import cluster_of_kind
 
 
 @pytest.mark.parametrize("cls", [int, str])
@@ -31,16 +34,32 @@ def test_integers_are_written_as_by_the_general_check(cluster, declared, side):
         assert outcome_of(check.serialize, value) == outcome_of(check._serialize, value)
 
 
-def test_first_lookups_share_the_search_for_deleted_tables(cluster, monkeypatch):
-    monkeypatch.setattr(table_replica, "VISITS_PER_LOAD", 1)
-    tables = [cluster.declare_topic(f"t{number}", table=True) for number in range(32)]
-    with mock.patch.object(table_replica, "components_of", wraps=table_replica.components_of) as search:
-        for table in tables:
-            table.get(b"a")
-            if table is tables[9]:
-                table.delete()
-    assert search.call_count <= 6
-    assert table_replica.replica_of(cluster, "t9")._rows is None
+def test_new_topics_share_the_search_for_deleted_ones():
+    deleted, searches, known = DeletedTopics(), [], set()
+    for number in range(2_000):
+        known.difference_update(deleted.among(known, lambda: searches.append(len(known)) or known - {"t9"}))
+        known.add(f"t{number}")
+    assert "t9" not in known and sum(searches) < 20 * 2_000
+
+
+@pytest.mark.parametrize("kind", ["owner", "guest"])
+def test_deleted_topics_leave_no_objects(kind, tmp_path):
+    def use_topics(numbers):
+        for number in numbers:
+            table = cluster.declare_topic(f"t{number}", key=str, value=int, table=True, partitions=2)
+            table.write(1, key="a")
+            table.update("a", lambda count: count + 1)
+            assert table.get("a") == next(table.read(last=1, until=2**50)).value == 2
+            table.delete()
+        gc.collect()
+        kinds = (type(one) for one in gc.get_objects())
+        return Counter(kind.__name__ for kind in kinds if str(kind.__module__).startswith("streamlog"))
+
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        before = use_topics(range(5))
+        growth = use_topics(range(5, 35)) - before
+    del growth["ProducerState"]  # that of each declaration's producer expires after a day
+    assert {name: count for name, count in growth.items() if count >= 15} == {}
 
 
 @pytest.mark.parametrize("limit", ["0", "1"])

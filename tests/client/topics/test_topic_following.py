@@ -13,7 +13,7 @@ import pytest
 import streamlog
 from streamlog import aio
 from streamlog.client.handles import OMITTED
-from streamlog.client.reading import time_bounds
+from streamlog.client.reading import indexed_keys, time_bounds
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from tests.support.backend_kinds import KINDS, cluster_of_kind
@@ -176,6 +176,16 @@ def test_page_does_not_read_the_older_pages(cluster, step_ms):
     with mock.patch.object(LogFollower, "_fetch", autospec=True, side_effect=LogFollower._fetch) as fetch:
         assert len(list(topic.read(last=2))) == 2
     assert sum(call.args[3] - call.args[2] for call in fetch.call_args_list) < 80
+
+
+def test_old_page_of_a_busy_key_skips_its_newer_records_in_the_index(cluster):
+    topic = declare(cluster, index=True)
+    with cluster.producer() as producer:
+        for number in range(600):
+            producer.send(topic, number, key="a", timestamp=START_MS + number)
+    with mock.patch.object(indexed_keys, "columns_of", wraps=indexed_keys.columns_of) as pages:
+        assert values(topic.read(key="a", last=3, until=START_MS + 50)) == [47, 48, 49]
+    assert sum(len(call.args[0]) for call in pages.call_args_list) < 50
 
 
 def test_page_does_not_read_the_newer_pages_again(cluster):
