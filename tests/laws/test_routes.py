@@ -166,40 +166,25 @@ def test_copy_between_formats_is_equal(scene, route, source_format, target_forma
     assert values_of(scene.target.read()) == [item for _, item in scene.written]
 
 
-def with_keys_of_sql(pairs, warned):
-    """Return pairs with the keys that SQL encodes. It writes their times as naive UTC, and must warn of that."""
-
-    def naive(key):
-        if isinstance(key, Line):
-            return Line(key.price, naive(key.at))
-        return in_sql(key) if key in AWARE else key
-
-    expected = [(naive(key), item) for key, item in pairs]
-    assert expected == pairs or "[query-drops-zones]" in "".join(warned.take())
-    return expected
-
-
 @cells(route=TABLE_ROUTES, key=KEYS | JSON_KEYS)
-def test_copy_of_a_table_has_its_current_rows(scene, warned, route, key):
+def test_copy_of_a_table_has_its_current_rows(scene, route, key):
     model = dataclass(Line)
     scene.fill(model, LINES, key, table=True)
     scene.source.write(None, key=key.values[1])
     scene.declare_target(model.declared, key.type, table=True)
     route(scene)
-    rows = scene.written[::2]
-    expected = rows if route is TABLE_ROUTES["stream"] else with_keys_of_sql(rows, warned)
+    expected = scene.written[::2]
     assert in_order(scene.target.items()) == expected
     assert [(value, scene.target.get(value)) for value, _ in expected] == expected
 
 
 @cells(route=KEYED_ROUTES, key=JSON_KEYS)
-def test_copy_keeps_its_json_key(scene, warned, route, key):
+def test_copy_keeps_its_json_key(scene, route, key):
     model = dataclass(int)
     scene.fill(model, range(3), key)
     scene.declare_target(model.declared, key.type)
     route(scene)
-    expected = with_keys_of_sql(scene.written, warned) if route is ROUTES["sql_insert"] else scene.written
-    assert pairs_of(scene.target.read()) == expected
+    assert pairs_of(scene.target.read()) == scene.written
 
 
 @cells(route=KEYED_ROUTES, key=KEYS, target_type={"same": None, "bytes": bytes, "text": str})

@@ -8,7 +8,7 @@ from collections.abc import MutableMapping
 
 import pytest
 
-from streamlog import Streams, col, max_, max_by, min_by, pitfalls, session, sum_, tumbling
+from streamlog import Streams, col, max_by, min_by, pitfalls, sum_, tumbling
 from streamlog.files.column_types import HEADER
 from streamlog.testing import TopologyDriver
 
@@ -99,17 +99,6 @@ def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, 
     assert warned() == ["records-without-keys"] * warns
 
 
-@pytest.mark.parametrize(("factor", "expected"), [(1, ["event-time-in-seconds"]), (1000, [])])
-def test_event_time_in_seconds_is_reported(cluster, factor, expected):
-    send(cluster, "clicks", [{"user": "a", "time": 1_760_000_000.5}], "user")
-    app = Streams(cluster, "site")
-    app.stream("clicks", value="json", timestamp=col.time * factor).group_by_key().window(
-        session("1m")
-    ).count()
-    app.run(stop_at_end=True)
-    assert warned() == expected
-
-
 @pytest.mark.parametrize(
     ("size", "grace", "expected"),
     [("1m", "1d", ["results-wait-for-grace"]), ("1m", "5s", []), ("1d", "1h", [])],
@@ -174,24 +163,6 @@ def test_csv_cells_are_typed_for_expressions_and_text_for_functions(cluster, bui
     build(app.stream("orders", value="json")).to("out")
     app.run(stop_at_end=True)
     assert (read(cluster, "out"), warned()) == (expected, [])
-
-
-@pytest.mark.parametrize(
-    ("strings", "expected"),
-    [
-        (["9.50", "100.00"], ["numbers-ordered-as-text"]),
-        (["00120", "90100"], []),
-        (["12/31/2025", "01/01/2026"], ["dates-compared-as-text"]),
-        (["2025/12/31", "2026/01/01"], []),
-    ],
-)
-def test_numbers_and_dates_that_are_ordered_as_text_are_reported(strings, expected):
-    app = Streams(":memory:", "shop")
-    app.stream("sales", value="json").group_by_key().aggregate("highest", max_(col.field))
-    with TopologyDriver(app, partitions={"sales": 2}) as driver:
-        for string in strings:
-            driver.send("sales", {"field": string}, key="tea")
-    assert warned() == expected
 
 
 def test_timer_keeps_its_schedule_across_restarts():

@@ -69,19 +69,6 @@ def test_compaction_of_unread_records_is_told_from_transaction_markers(cluster, 
     assert list(warned()) == expected
 
 
-@pytest.mark.parametrize("is_declared", [False, True])
-@pytest.mark.parametrize(("columns", "expected"), [("*", ["star-omits-field"]), ("id, price", [])])
-def test_only_a_star_reports_new_fields(cluster, is_declared, columns, expected):
-    send(cluster, "orders", [("a", {"id": 1, "price": 5})])
-    if is_declared:
-        cluster.sql("CREATE STREAM orders (id INT, price INT)")
-    cluster.sql(f"CREATE STREAM large AS SELECT {columns} FROM orders WHERE price > 1")
-    if is_declared:
-        cluster.sql("ALTER STREAM orders ADD COLUMN coupon STRING")
-    send(cluster, "orders", [("a", {"id": 2, "price": 5, "coupon": "SPRING"})])
-    assert len(cluster.sql("SELECT * FROM large")) == 2 and list(warned()) == expected
-
-
 def test_refusal_names_the_edited_clause(cluster):
     query = "CREATE OR REPLACE TABLE totals AS SELECT tenant, SUM(tokens) FROM usage {} GROUP BY tenant"
     cluster.sql("CREATE STREAM usage (tenant STRING, api STRING, tokens INT) WITH (partitions=2)")

@@ -22,9 +22,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "spelled alike.",
         "Declare the type of the table's key.",
     ),
-    Pitfall(
-        "query-drops-zones",
-        "A query writes aware times to a declared topic without their zones, as it does in keys.",
-        "DROP the result with DELETE TOPIC, declare the topic, and create the query again.",
-    ),
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from types import GenericAlias
 from typing import Any, Final
 from uuid import UUID
 
@@ -39,7 +40,7 @@ def _column(column: Column, traits: Traits) -> Column:
     if str not in set(map(type, column)):
         return column
     try:
-        converted: Column = msgspec.convert(column, list[_CLASSES[traits.kind] | None])  # type: ignore[misc,valid-type]
+        converted: Column = msgspec.convert(column, GenericAlias(list, _CLASSES[traits.kind] | None))
     except msgspec.ValidationError:
         return [_parsed(value, traits.kind) if type(value) is str else value for value in column]
     return converted

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,6 +33,7 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
+from streamlog.sql.persistent.catalogue.key_zones import has_zones, names_in_keys
 from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB, STANDARD, QueryOptions
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
@@ -549,8 +550,13 @@ class Planner:
 
     def application(self, entry: CatalogueEntry, hooks: Hooks | None = None) -> Streams:
         """Build the application for the query of a catalogue entry."""
+        query, target = query_of(entry), self._target(entry)
+        if not entry.options.is_earlier:  # A query that 0.4.0 stored keeps the spelling of its keys.
+            sources = partial(map, partial(self.stored_source, entry), sources_of(query))
+            is_zoned = partial(has_zones, sources, names_in_keys(query, target.keys.names))
+            target = replace(target, has_zoned_keys=cache(is_zoned))
         app = self.query(entry).application(
-            self._cluster, entry.name, self._target(entry), inserts=entry.into is not None, hooks=hooks
+            self._cluster, entry.name, target, inserts=entry.into is not None, hooks=hooks
         )
         app.program.options = replace(app.program.options, skip_idle_partitions=entry.skip_idle_partitions)
         return app

@@ -254,12 +254,11 @@ def test_keys_that_only_identify_rows_need_a_grouping(cluster):
 
 @pytest.mark.parametrize(
     ("key", "by", "expected"),
-    [(datetime, "at", datetime(2026, 1, 1, 10)), (int, "UNIX_TIMESTAMP(at)", AT.timestamp() * 1000)],
+    [(datetime, "at", AT), (int, "UNIX_TIMESTAMP(at)", AT.timestamp() * 1000)],
 )
-def test_key_that_loses_its_zone_is_reported(cluster, key, by, expected):
+def test_grouping_key_keeps_its_zone(cluster, key, by, expected):
     statement = f"CREATE TABLE t AS SELECT {by} AS time, COUNT(*) AS n FROM sales GROUP BY {by}"
     assert run(cluster, statement, key, value=int, table=True) == {expected: 3}
-    assert ("query-drops-zones" in str(pitfalls.take())) == (key is datetime)
 
 
 @pytest.mark.parametrize(
@@ -270,6 +269,5 @@ def test_key_that_loses_its_zone_is_reported(cluster, key, by, expected):
         "ROW_NUMBER() OVER (PARTITION BY at ORDER BY n) AS place FROM sales) WHERE place = 1",
     ],
 )
-def test_selected_key_that_loses_its_zone_is_reported(cluster, statement):
-    assert run(cluster, statement, datetime, value=Note) == {datetime(2026, 1, 1, 10): Note("hi")}
-    assert "query-drops-zones" in str(pitfalls.take())
+def test_selected_key_keeps_its_zone(cluster, statement):
+    assert run(cluster, statement, datetime, value=Note) == {AT: Note("hi")}

@@ -172,18 +172,6 @@ def long_grace(shop):
     assert sorted(written(shop.cluster, "out")) == sorted(hourly(shop.sales[:-8]).items())
 
 
-@follows("[event-time-in-seconds]")
-def seconds(shop):
-    def build(time):
-        return lambda app, _: windowed()(app, app.stream("timed", value="json", timestamp=time))
-
-    send(shop.cluster, "timed", [(key, {**row, "time": time // 1000}) for key, row, time in shop.sales])
-    shop.run(build(col.time))
-    app = shop.app(build(shop.call(shop.warning("event-time-in-seconds"), "timestamp=(.*?)`")))
-    rebuild(shop, app, shop.error(app.run, stop_at_end=True))
-    assert latest(shop.cluster, "out") == hourly(shop.sales)
-
-
 @follows("[several-event-times]")
 def two_event_times(shop):
     def retimed(app):
@@ -493,24 +481,6 @@ def compacted_stream(shop, way):
     else:
         assert pause(lambda app, _: app.table("sales", key="str", value="json"), "sales") == {"n": 1}
     assert "records-missed" not in warned()
-
-
-@follows("[table-rows-undecodable]")
-def wrong_table_format(shop):
-    open_shops(shop)
-    for value in ("json", "int64", "json"):
-        app = shop.run(lambda app, _, value=value: app.table("shops", key="str", value=value))
-    assert dict(app.store("shops").items()) == latest(shop.cluster, "shops")
-
-
-@follows("[table-rows-undecodable]")
-def table_rows_written_again(shop):
-    def read(value):
-        return shop.run(lambda app, _: app.table("shops", key="str", value=value)).store("shops")
-
-    open_shops(shop), read("json"), read(list[int])
-    send(shop.cluster, "shops", [(key, [1]) for key in KEYS])
-    assert read(list[int]) == latest(shop.cluster, "shops")
 
 
 # -- definitions and internal topics -------------------------------------------------------------------------

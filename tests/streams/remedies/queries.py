@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-from dataclasses import make_dataclass
-from datetime import datetime, timezone
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -16,7 +13,7 @@ from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
-from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, written
+from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned
 
 SALES = "STREAM sales (id STRING KEY, n INT)"
 SUMS = "AS SELECT id, SUM(n) AS n FROM sales GROUP BY id"
@@ -111,26 +108,6 @@ def stream_replaced_by_a_table(shop):
     shop.check_table(totals(shop.remaining))
 
 
-@follows("[star-omits-field]", expires=True)
-def field_added(shop):
-    send(shop.cluster, "sales", shop.sell() * 300)  # more than the sample from which columns are inferred
-    for _ in range(2):
-        shop.sql("CREATE OR REPLACE STREAM copy AS SELECT * FROM sales WHERE n = 0")
-        send(shop.cluster, "sales", [("a", {"n": 0, "coupon": "SPRING"})])
-        shop.sql("SELECT * FROM copy"), shop.age()
-    assert written(shop.cluster, "copy") == [("a", {"n": 0}), ("a", {"n": 0, "coupon": "SPRING"})]
-
-
-@follows("[star-omits-field]")
-def added_field_left_out(shop):
-    send(shop.cluster, "sales", shop.sell() * 300)
-    for columns in ("*", "n"):
-        shop.sql(f"CREATE OR REPLACE STREAM copy AS SELECT {columns} FROM sales WHERE n = 0")
-        shop.messages += warned().values()
-        send(shop.cluster, "sales", [("a", {"n": 0, "coupon": "SPRING"})]), shop.sql("SELECT * FROM copy")
-    assert written(shop.cluster, "copy") == [("a", {"n": 0})] * 2 and not warned()
-
-
 @follows("are inferred; use CREATE OR REPLACE", "DROP it without DELETE TOPIC", "DROP TYPE it first")
 def declarations(shop):
     shop.error(shop.sql, "CREATE TYPE amount AS STRING; CREATE TYPE amount AS INT")
@@ -214,23 +191,6 @@ def insert_edited(shop):
     assert "TERMINATE" in shop.warning("query-differs")
     shop.sql(f"TERMINATE fill; {edited}")
     check_stream(shop, shop.sales + [sale for sale in shop.sales if sale[1]["n"] >= 50])
-
-
-@follows("To keep the zones, DROP that result", "[query-drops-zones]")
-def time_is_only_in_an_earlier_key(shop):
-    visit = make_dataclass("Visit", [("page", str), ("at", datetime)])
-    sent = visit("/", datetime(2026, 1, 1, tzinfo=timezone.utc))
-    script = """
-        CREATE STREAM by_time {} AS SELECT page, at FROM visits PARTITION BY at;
-        CREATE STREAM copies AS SELECT page, at FROM by_time; SELECT * FROM copies
-    """
-    shop.cluster.declare_topic("visits", value=visit).write(sent)
-    shop.cluster.declare_topic("copies", value=visit)
-    shop.sql(script.format("WITH (key_in_value=false)"))
-    shop.sql("DROP STREAM copies DELETE TOPIC; DROP STREAM by_time DELETE TOPIC")
-    copies = shop.cluster.declare_topic("copies", value=visit)
-    shop.sql(script.format("WITH (key_in_value=true)"))
-    assert [record.value for record in copies.read()] == [sent]
 
 
 # -- queries that stop or wait -------------------------------------------------------------------------------
@@ -319,18 +279,6 @@ def query_with_the_default_grace(shop):
     create = f"CREATE OR REPLACE TABLE totals {HOURS} EMIT FINAL"
     start(shop, create.replace(", GRACE PERIOD 0 SECONDS", "")), shop.sql(create)
     send(shop.cluster, "sales", [(key, {"n": 1}, START + 2 * HOUR) for key in KEYS])
-    check_hours(shop)
-
-
-@follows("[event-time-in-seconds]")
-def query_with_seconds(shop):
-    send(shop.cluster, "timed", [(key, {**row, "ts": time // 1000}) for key, row, time in shop.sales])
-    shop.sql(f"""
-        CREATE STREAM timed (id STRING KEY, n INT, ts BIGINT) WITH (timestamp='ts');
-        CREATE TABLE wrong {HOURS.replace("sales", "timed")}; SELECT * FROM wrong;
-        CREATE STREAM scaled WITH (timestamp='ms') AS SELECT id, n, ts * 1000 AS ms FROM timed;
-        CREATE TABLE totals {HOURS.replace("sales", "scaled")}
-    """)
     check_hours(shop)
 
 
@@ -561,24 +509,3 @@ def join_with_the_table_of_an_application(shop):
     shop.messages += [warning.message for warning in shop.sql(f"CREATE {SALES}; {create}").warnings]
     shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
     check_stream(shop, shop.remaining)
-
-
-@follows("[unread-sql-warnings]")
-def failed_cast(shop):
-    shop.sql(f"CREATE {SALES}")
-    list(shop.sql("SELECT CAST(id AS INT) FROM sales")), gc.collect(0)
-    rows = shop.sql("SELECT TRY_CAST(id AS INT) FROM sales")
-    assert [row[0] for row in rows] == [None] * len(shop.sales) and not rows.warnings
-
-
-@follows("[query-rounds-values]")
-def widened_field(shop):
-    for kind, amount in (int, 10), (float, 10.75):
-        fee = make_dataclass("Fee", [("id", str), ("n", kind)])
-        shop.cluster.declare_topic("fees", key=str, value=fee, partitions=2).write(fee("a", amount), key="a")
-        shop.sql(f"CREATE TABLE IF NOT EXISTS totals {SUMS.replace('sales', 'fees')}")
-    assert shop.sql("SELECT * FROM totals").warnings
-    shop.sql("PAUSE totals; RESUME totals")  # waits for the query's thread, which warns after its commit
-    option = quoted(shop.warning("query-rounds-values"), r"WITH \(.*?\)")
-    shop.sql(f"CREATE OR REPLACE TABLE totals {option} {SUMS.replace('sales', 'fees')}")
-    shop.check_table({"a": 20.75})

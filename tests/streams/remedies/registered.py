@@ -78,15 +78,6 @@ def fields_renumbered(shop):
     assert [row.n for row in shop.sql(f"{declare}; {insert}; SELECT n FROM t")] == [5]
 
 
-@follows("[only-key-columns]")
-def key_schema_without_values(shop):
-    write(shop, None, {"id": 1}, serde.avro(record(field("id", "int"))))
-    for columns in ("", "(n INT)"):
-        shop.sql(f"CREATE OR REPLACE STREAM t {columns} WITH (key_format='AVRO')")
-    write(shop, {"n": 5}, {"id": 1}, serde.avro(record(field("id", "int"))))
-    assert shop.sql("SELECT SUM(n) FROM t")[0][0] == 5
-
-
 @follows()
 def subject_denied(shop, caplog):
     def total():

@@ -12,7 +12,7 @@ See `keys` for the formats of keys.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -102,6 +102,8 @@ class Declaration(msgspec.Struct, frozen=True):
     """See `CatalogueEntry.target_class`."""
     later_fields: LaterFields | None = None
     """See `CatalogueEntry.later_fields`."""
+    has_zoned_keys: Callable[[], bool] | None = None
+    """Returns whether the times in the keys of the query that fills it had a zone; see `key_zones`."""
     cluster: Cluster | None = None
     """The cluster whose registry the formats use; see `bound`."""
 

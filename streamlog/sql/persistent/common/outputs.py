@@ -19,6 +19,7 @@ from streamlog.sql.formats.column_decoders import json_value
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.catalogue.class_records import ClassRecords
+from streamlog.sql.persistent.catalogue.key_zones import with_zone
 from streamlog.sql.persistent.catalogue.keys import EITHER
 from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
@@ -141,7 +142,11 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
         results = _without_spellings(results, decimals)
     keeps_keys = target.target_class is None or target.target_class.keeps_keys
     records = ClassRecords(results.program.cluster, target.topic, target.types, keeps_keys)
-    (_as_declared(results, records) if records.declarations else results).to(target.topic)
+    (
+        _as_declared(results, records, None if keeps_keys else target.has_zoned_keys)
+        if records.declarations
+        else results
+    ).to(target.topic)
 
 
 def _with_later_fields(results: AnyStream, later: LaterFields, columns: Sequence[str]) -> AnyStream:
@@ -159,12 +164,20 @@ def _with_later_fields(results: AnyStream, later: LaterFields, columns: Sequence
     return batches(results, add_later_fields, "bytes", is_by_row=True)
 
 
-def _as_declared(results: AnyStream, records: ClassRecords) -> AnyStream:
+def _as_declared(
+    results: AnyStream, records: ClassRecords, has_zoned_keys: Callable[[], bool] | None
+) -> AnyStream:
     """Convert results for a declared topic. Those that do not fit follow the error policy."""
     has_table = any(step.is_table and step.parents for step in upstream_of([results.node]))
+    encoding = records.declarations[-1].key
+    has_time_keys = (
+        encoding is not None and encoding.format in ("text", "json") and encoding.shape.contains("timestamp")
+    )
 
     def operate(task: Task, rows: RowBatch) -> RowBatch:
         rows = task.origin.attributed(rows) if has_table else rows
+        if has_time_keys and has_zoned_keys is not None and any(rows.keys) and has_zoned_keys():
+            rows = rows.with_keys([key and with_zone(key) for key in rows.keys])
         values = rows.shown
         if not records.values_fit(values):
             (values,), rows = converted(task, records.value, values, rows, node)

@@ -21,7 +21,6 @@ from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogE
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
-from streamlog.sql.persistent.workers.dropped_zones import DroppedZones
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.missing_columns import MissingColumns
 from streamlog.sql.persistent.workers.query_group import polling
@@ -116,7 +115,6 @@ class QueryWorker(QueryHooks):
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
         self._runtime = runtime_of(context.cluster)
         self.app = app = context.planner.application(entry, hooks=self)
-        self._dropped_zones = DroppedZones(context, entry)
         self.failure: BaseException | None = None
         self.has_exited = self.is_inline = self.is_complete = self.owns_all = self._is_stopping = False
         self.assignments = 0
@@ -152,7 +150,6 @@ class QueryWorker(QueryHooks):
         self.assignments += 1
 
     def on_read(self, columns: Columns) -> None:
-        self._dropped_zones.check(columns)
         self._missing_columns.check(columns)
 
     def on_retry(self, error: str | None) -> None:
