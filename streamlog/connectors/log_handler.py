@@ -5,7 +5,8 @@
     {"@timestamp": "2026-05-01T12:00:00.000Z", "log.level": "warning", "message": "late", "order": 7, ...}
 
 Invariants:
- 1. Logging never blocks on the topic. Records are queued; if the queue is full, they are dropped and counted.
+ 1. Logging never blocks on the topic. Records are queued; if the queue is full, they are dropped, and
+    their number is written once there is space again.
  2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
     record would trigger another one.
  3. The queue is flushed when the cluster is closed and when the interpreter exits.
@@ -22,6 +23,7 @@ import sys
 import warnings
 import weakref
 from collections import deque
+from contextlib import suppress
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,6 +42,7 @@ from streamlog.client.services.internals import (
 )
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.runtime import Service
 
 if TYPE_CHECKING:
@@ -98,7 +101,7 @@ class LogHandler(logging.Handler):
         """Create the state that belongs to one process."""
         self._waiting: deque[Waiting] = deque()
         self._added_bytes = self._discarded = 0  # updated only by logging threads
-        self._taken_bytes = self._failed = 0  # updated only by the sender, to avoid races
+        self._taken_bytes = self._failed = self._reported = 0  # updated only by the sender, to avoid races
         runtime = runtime_of(cluster)
         self._sending = runtime.lock()
         self._service = Service(runtime, "streamlog-log-handler", self._step)
@@ -230,6 +233,21 @@ class LogHandler(logging.Handler):
                 self._producer.flush()
             except StreamlogError:
                 self._failed += sum(1 for future in sent if future.done() and future.exception() is not None)
+            self._report_dropped()
+
+    def _report_dropped(self) -> None:
+        """Write the number of records that the topic lacks since the last report."""
+        if not (count := self.dropped - self._reported):
+            return
+        message = f"the log handler has dropped {plural(count, 'record')}"
+        record = logging.LogRecord(__name__, logging.WARNING, __file__, 0, message, None, None)
+        record.dropped = count
+        value = _encoded(message)
+        with suppress(Exception):  # a formatter may need other attributes
+            value = self._fields(record) if self.formatter is None else _encoded(self.format(record))
+        with suppress(StreamlogError):  # the next batch tries again
+            self._producer.send(self._topic, value).result()
+            self._reported += count
 
     def flush(self) -> None:
         """Block until all queued records are delivered.

@@ -58,25 +58,10 @@ class Export:
                 if not (worker and worker.is_running) and not self._context.group(entry).runners():
                     self._check(entry, "is paused" if entry.is_paused else "is not running")
 
-    def tables(self) -> dict[str, str]:
-        return {known.topic: known.name for known in self._tables()}
-
-    def key_only_columns(self) -> dict[str, str | None]:
-        return {
-            known.topic: None if name in known.value_names else name
-            for known in self._tables()
-            for name, type in known.keys.columns
-            if len(known.keys.columns) == 1
-            and type.name != "BYTES"
-            and (known.keys.format != "KAFKA" or type.name == "STRING")
-        }
-
-    def check_key_columns(self) -> None:
-        for known in self._tables():
-            missing = [name for name in known.types if name not in known.value_names]
-            if missing and known.key_in_value is None:
-                message = f"the file lacks these columns of the record key: {', '.join(missing)}"
-                pitfalls.warn("export-omits-key", f"table {known.name}", message, count=0)
+    def has_table(self) -> bool:
+        with suppress(*_UNREADABLE):
+            return any(known.kind == "TABLE" for known in self._declarations())
+        return False
 
     def with_types(self, records: list[Record]) -> list[Record]:
         with suppress(*_UNREADABLE):
@@ -101,12 +86,6 @@ class Export:
             entry.declared for entry in self._context.catalogue.entries().values() if entry.create
         ]
         return [known for known in declarations if known.topic in self._topics]
-
-    def _tables(self) -> list[Declaration]:
-        try:
-            return [known for known in self._declarations() if known.kind == "TABLE" and known.is_result]
-        except _UNREADABLE:
-            return []
 
     def _queries(self) -> list[CatalogueEntry]:
         try:

@@ -131,7 +131,7 @@ def test_logging_does_not_block(cluster, logger, monkeypatch: pytest.MonkeyPatch
     assert 90 < handler.dropped < 100
     is_free.set()
     handler.flush()
-    assert len(lines(cluster)) + handler.dropped == 101
+    assert sum(line.get("dropped", 1) for line in lines(cluster)) == 101
 
 
 def test_queue_is_flushed_when_the_cluster_closes(tmp_path: Path, logger) -> None:
@@ -255,3 +255,12 @@ def test_topic_may_be_a_handle(logger: logging.Logger) -> None:
         logger.error("late")
         handler.flush()
         assert [line["message"] for line in lines(cluster)] == ["late"]
+
+
+def test_number_of_dropped_records_is_written_once_there_is_space(logger: logging.Logger) -> None:
+    with streamlog.open(":memory:") as cluster:
+        logger.addHandler(handler := connectors.LogHandler(cluster, "lines", buffer_memory=1_000))
+        for message in ("x" * 1_000, "y" * 1_000, "short", "next"):
+            logger.error(message)
+            handler.flush()
+        assert [line.get("dropped", line["message"]) for line in lines(cluster)] == ["short", 2, "next"]

@@ -1,4 +1,4 @@
-"""A sink warns of a view's NULL group, unless the row also has the grouping column."""
+"""A sink writes the NULL group of a view as NULL, except in a primary key."""
 
 import csv
 import sqlite3
@@ -42,14 +42,13 @@ def test_null_group(tmp_path, monkeypatch, suffix, column):
     pitfalls.take()
     with streamlog.open("streamlog-data", shared=True) as cluster:
         tickets = cluster.declare_topic("tickets", key=int, value=Ticket, table=True, partitions=2)
-        for number in range(60):  # more groups than a sink samples
+        for number in range(60):
             tickets.write(Ticket(f"s{number}", number), key=number)
         cluster.sql(f"CREATE TABLE counts AS {select}; SELECT * FROM counts")
         tickets.write(Ticket(None, None), key=60)
         cluster.sql("SELECT * FROM counts")
-        assert "\\xff" in [row["key"] for row in export(tmp_path, suffix, "first")]
-        (warning,) = pitfalls.take()
-        assert f"{column} is NULL" in warning and "WITH (key_in_value=true)" in warning
+        keys = [row["key"] for row in export(tmp_path, suffix, "first")]
+        assert len(keys) == 61 and {"db": "\\xff", "csv": "", "parquet": None}[suffix] in keys
         cluster.sql("DROP TABLE counts DELETE TOPIC")
         cluster.sql(f"CREATE TABLE counts WITH (key_in_value=true) AS {select}; SELECT * FROM counts")
         assert [int(row["n"]) for row in export(tmp_path, suffix, "second") if row[column] in (None, "")] == [

@@ -1,4 +1,4 @@
-"""Queries and exports warn when they include earlier versions of imported rows."""
+"""Queries warn when they include earlier versions of imported rows. Exports have the current ones."""
 
 import re
 from decimal import Decimal
@@ -87,12 +87,12 @@ def test_csv_has_no_row_or_column_for_a_delete(cluster, change, tmp_path, is_app
     if is_appended:
         assert not export(cluster, connectors.file(path))
     change(DELETE)
-    assert export(cluster, connectors.file(path)) == ["[export-keeps-history]"]
-    assert sorted(path.read_text().splitlines()) == ["1,a,10", "2,b,20", "id,order,n"]
+    assert not export(cluster, connectors.file(path))
+    assert path.read_text().splitlines() == ["id,order,n", "1,a,10"]
 
 
-def test_parquet_export_warns_of_updates(cluster, change, tmp_path) -> None:
-    pytest.importorskip("pyarrow")
-    assert not export(cluster, connectors.parquet(tmp_path / "lake"))
-    change(UPDATE)
-    assert export(cluster, connectors.parquet(tmp_path / "lake")) == ["[export-keeps-history]"]
+def test_history_has_the_key_of_a_deleted_row(cluster, change, tmp_path) -> None:
+    change(DELETE)
+    assert not export(cluster, connectors.file(tmp_path / "t.csv", append=True))
+    lines = (tmp_path / "t.csv").read_text().splitlines()
+    assert sorted(lines) == ["1,a,10,insert", "2,b,,delete", "2,b,20,insert", "id,order,n,_op"]

@@ -102,25 +102,21 @@ def test_targets_with_text_columns_continue(cluster, tmp_path: Path, monkeypatch
     rows = export(cluster, tmp_path, columns="total, sold")
     assert rows == [("19.80", "2026-01-05T00:00:00"), ("200.00", "2026-01-06T00:00:00")]
     totals = parquet.read_table(tmp_path / "lake")["total"].to_pylist()
-    assert sorted(totals) == ["100.00", "19.80", "200.00", "9.90"]
-    (warning,) = pitfalls.take()
-    assert "export-keeps-history" in str(warning)
+    assert sorted(totals) == ["19.80", "200.00"]
 
 
 @pytest.mark.parametrize("option", ["", "WITH (key_in_value=true)"])
-def test_file_of_a_table_warns_of_missing_columns_and_old_rows(tmp_path: Path, option: str) -> None:
+def test_file_of_a_table_has_its_groups_and_current_rows(tmp_path: Path, option: str) -> None:
     with streamlog.open(":memory:", num_partitions=2) as cluster:
         cluster.sql("CREATE STREAM s (g STRING)")
         cluster.sql(f"CREATE TABLE t {option} AS SELECT g, COUNT(*) AS n FROM s GROUP BY g")
-        for group, is_update in [("a", False), ("b", False), ("c", False), ("a", True)]:
+        for group in "abca":
             cluster.sql("INSERT INTO s VALUES (?)", group)
             with connectors.Worker(cluster) as worker:
                 worker.sink("file", connectors.file(tmp_path / "t.csv"), "t")
                 worker.run(stop_at_end=True)
-            warnings = str(pitfalls.take())
-            assert ("export-keeps-history" in warnings) == is_update
-            assert ("export-omits-key" in warnings) == (not option)
-    assert (tmp_path / "t.csv").read_text().split()[0] == ("g,n" if option else "n")
+    header, *rows = (tmp_path / "t.csv").read_text().split()
+    assert (header, sorted(rows)) == ("g,n" if option else "key,n", ["a,2", "b,1", "c,1"])
 
 
 def test_other_types_and_long_decimals(tmp_path: Path) -> None:

@@ -128,13 +128,11 @@ class Pipeline:
             assert "replace=True" in message
             self.topic = "second" if "new topic" in message else self.topic
             self.options["replace"] = True
-        elif message := warnings.get("query-reads-history"):
-            self.cluster.sql(re.search("CREATE TABLE.*;", message)[0])
-        elif "sink-topic-recreated" in warnings and self.sink == "sqlite":
-            execute(f"{self.topic}.sqlite", f"DROP TABLE {self.topic}")
-        elif "sink-topic-recreated" in warnings:
-            (shutil.rmtree if self.sink == "parquet" else Path.unlink)(Path(f"{self.topic}.{self.sink}"))
         else:
-            assert warnings.keys() - ABOUT_TYPES == {"export-keeps-history"}
-        if "export-keeps-history" in warnings:  # The remedy is to export the result of the query instead.
-            self.sink = None
+            self.cluster.sql(re.search("CREATE TABLE.*;", warnings["query-reads-history"])[0])
+
+    def drop_target(self):
+        if self.sink == "sqlite":
+            execute(f"{self.topic}.sqlite", f"DROP TABLE {self.topic}")
+        else:
+            (shutil.rmtree if self.sink == "parquet" else Path.unlink)(Path(f"{self.topic}.{self.sink}"))

@@ -163,7 +163,6 @@ def check_instalments(cluster, column, cut, stretch, reader, seed, caplog):
         if end == len(rows) or generator.random() < 0.8:  # otherwise a run reads several files
             run_import(cluster, "daily", reader, column.format, key=key)
     daily = reader.read(cluster, "daily")
-    assert "could not be restored" not in caplog.text
     if "before a file decided its type" in caplog.text:
         assert daily == {number: cell or None for number, cell in rows}
         reader.drop("daily")  # as the warning advises

@@ -12,7 +12,6 @@ import shutil
 from dataclasses import make_dataclass
 from datetime import date
 from decimal import Decimal
-from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -43,7 +42,6 @@ from tests.laws.copies import (
     save,
     sink_for,
 )
-from tests.promises.archives import execute
 
 
 def is_followed(source, second_run, **_):
@@ -62,9 +60,13 @@ def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source,
     save(rows)
     if is_recreated:
         cluster.topic("first").delete()
+        with pytest.raises(ConnectorError, match=r"created again.*drop the table or delete the output"):
+            pipeline.run()
+        warned.take()
+        pipeline.drop_target()
     for _ in range(4):
         pipeline.run()
-        copies = [pipeline.queried(), *([exported(sink, pipeline.topic)] if pipeline.sink else [])]
+        copies = [pipeline.queried(), exported(sink, pipeline.topic)]
         warnings = named(warned)
         if all(copy == as_text(rows) for copy in copies):
             assert warnings.keys() <= ABOUT_TYPES, "a false alarm"
@@ -87,7 +89,7 @@ def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(clus
     second_run={"shorter": FIRST_ROWS[1:], "empty": []},
     intent={name: name for name in ("unknown", "append", "deleted_connector")},
 )
-def test_server_that_keeps_rows_of_a_recreated_topic_is_reported(cluster, warned, sink, second_run, intent):
+def test_sink_stops_if_a_server_has_the_rows_of_a_recreated_topic(cluster, warned, sink, second_run, intent):
     def fill(rows):
         topic = cluster.create_topic("first", partitions=2)
         for id, n, _ in rows:
@@ -107,13 +109,16 @@ def test_server_that_keeps_rows_of_a_recreated_topic_is_reported(cluster, warned
             cluster.connectors.delete("out")
         cluster.topic("first").delete()
         fill(second_run)
-        assert copy() == as_text(FIRST_ROWS + second_run)
-        if intent == "unknown":
-            message = named(warned)["sink-topic-recreated"]
-            assert "streamlog connect reset out" in message and "append=True" in message
-            server.requests.clear()
-            cluster.connectors.reset("out")
-            assert copy() == as_text(second_run)
+        if intent != "unknown":
+            assert copy() == as_text(FIRST_ROWS + second_run)
+            return
+        server.requests.clear()
+        with pytest.raises(ConnectorError, match=r"streamlog connect reset out.*append=True"):
+            copy()
+        assert not server.bodies
+        warned.take()
+        cluster.connectors.reset("out")
+        assert copy() == as_text(second_run)
 
 
 LONG = "9" * 3_000_000
@@ -365,50 +370,6 @@ def test_ambiguous_dates_are_reported_if_earlier_files_do_not_decide(cluster, wa
     assert "ambiguous dates" in named(warned)["file-misread"]
 
 
-@cells(
-    column={
-        "dates": ("02/02/2026", "13/02/2026", {"date_order": "dmy"}, "dates-compared-as-text", "2026-02-13"),
-        "numbers": ("1.234", "2.000,5", {"decimal": ","}, "numbers-ordered-as-text", "2000.5"),
-    },
-    sink={"sqlite": "sqlite", "parquet": "parquet"},
-    size={"rows": 1, "columns": 200},
-    remedy={"new_topic": False, "confirm": True},
-    sample=16,
-)
-def test_text_column_of_a_sink_that_gets_typed_cells_is_reported(cluster, warned, column, sink, size, remedy):
-    ambiguous, later, option, warning, expected = column
-    copy = partial(import_cells, cluster, "in.csv", sink=sink, key="id", replace=True)
-    copy([ambiguous])
-    assert list(named(warned)) == ["file-misread"]
-    values = [ambiguous, *[later] * size]
-    copy(values, **option)
-    message = named(warned)[warning]
-    assert "a new topic, and write that to a new table" in message and "--types n=string" in message
-    if remedy:
-        copy(values, types={"n": "string"}, **option)
-        assert ("in1", later) in exported(sink, "first")
-    else:
-        copy(values, topic="second", **option)
-        assert ("in1", expected) in exported(sink, "second")
-    assert named(warned).keys() <= {"export-keeps-history"}
-
-
-@cells(
-    program={
-        "iso_dates": ("soon", "2026-02-13", False),
-        "postal_codes": ("01067", "10115", False),
-        "own_table": ("13/01/2026", "13/02/2026", True),
-    }
-)
-def test_text_column_that_suits_its_cells_gets_no_warning(cluster, program):
-    first, later, has_table = program
-    if has_table:
-        execute("first.sqlite", "CREATE TABLE first (id TEXT PRIMARY KEY, n TEXT)")
-    for cell in first, later:
-        import_cells(cluster, "in.csv", [cell], sink="sqlite", key="id", replace=True, date_order="dmy")
-    assert exported("sqlite", "first") == [("in0", later)]
-
-
 @cells(remedy={"four_digits": False, "confirm": True})
 def test_short_year_in_the_wrong_century_is_reported(cluster, warned, remedy):
     import_cells(cluster, "in.csv", ["3/14/68", "4/22/90"])
@@ -495,32 +456,23 @@ def export(cluster, kind, name, **options):
     },
     sink={"csv": "csv", "jsonl": "jsonl"},
 )
-def test_file_has_the_keys_or_an_option_adds_them(cluster, warned, write, sink):
+def test_file_has_the_keys_unless_an_option_omits_them(cluster, write, sink):
     write(cluster)
-    if export(cluster, sink, "plain") != [("mill", "7")]:
-        assert "--include-keys" in named(warned)["export-omits-key"]
+    assert export(cluster, sink, "plain") == [("mill", "7")]
     assert export(cluster, sink, "keyed", include_keys=True) == [("mill", "7")]
     assert export(cluster, sink, "keyless", include_keys=False) == [("None", "7")]
 
 
-@cells(write={"events": (typed_events, []), "table": (typed_totals, ["export-omits-key"])})
-def test_named_format_states_that_objects_of_a_class_are_enough_for_events(cluster, warned, write):
-    write[0](cluster)
-    assert export(cluster, "jsonl", "plain", format="jsonl") == [("None", "7")]
-    assert list(named(warned)) == write[1]
-
-
-def test_key_that_the_value_repeats_needs_no_warning(cluster):
+def test_key_that_the_value_repeats_gets_no_field(cluster):
     cluster.declare_topic("totals", key=int, value="json", partitions=2).write({"id": 3, "n": 7}, key=3)
     assert export(cluster, "jsonl", "plain") == [("None", "7")]
 
 
 @cells(sink={"sqlite": "sqlite", "parquet": "parquet"})
-def test_binary_keys_are_usable_once_their_format_is_declared(cluster, warned, sink):
+def test_binary_keys_are_usable_once_their_format_is_declared(cluster, sink):
     cluster.create_topic("totals", partitions=2, cleanup_policy="compact")
     with cluster.producer(key_serializer="int64", value_serializer="json") as producer:
         producer.send("totals", {"n": 7}, key=300)
-    export(cluster, sink, "undeclared")
-    assert list(named(warned)) == ["sink-has-binary-keys"]
+    assert export(cluster, sink, "undeclared") == [(str((300).to_bytes(8, "big")), "7")]
     cluster.declare_topic("totals", key="int64", value="json", table=True)
     assert export(cluster, sink, "declared") == [("300", "7")]

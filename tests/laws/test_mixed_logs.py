@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors
-from streamlog.errors import SqlError
+from streamlog.errors import ConnectorError, SqlError
 from tests.laws.cells import cells
 from tests.laws.logs import (
     LAYOUTS,
@@ -23,11 +23,12 @@ from tests.laws.logs import (
     table_rows,
     write,
 )
+from tests.promises.archives import execute
 
 SELECTED_ON_KAFKA = ["test_line_has_the_columns_that_it_has_alone"]
 TABLE_SINKS = {
     "evolving": lambda: connectors.sql("sqlite:///copy.db", key="key", auto_evolve=True),
-    "fixed": lambda: connectors.sql("sqlite:///copy.db", key="key"),
+    "fixed": lambda: connectors.sql("sqlite:///copy.db", key="key", auto_evolve=False),
     "csv": lambda: connectors.file("copy.csv", include_keys=True),
 }
 
@@ -103,6 +104,13 @@ def test_sink_fills_its_columns_after_the_first_records_expire(cluster, first, s
     before = copied()
     delete_records(cluster, "mixed")
     write(cluster, "mixed", records_of("b", second, 3 * LINES) + records_of("c", first, LINES))
+    if sink is not TABLE_SINKS["evolving"] and any(
+        layout is LAYOUTS[name] for layout in (first, second) for name in ("json", "json_fields")
+    ):
+        with pytest.raises(ConnectorError, match="has no column"):  # no column has the whole of a JSON line
+            export(cluster, "mixed", sink())
+        warned.take()
+        return
     export(cluster, "mixed", sink())
     after = copied()
     columns = before["a-0"].keys()
@@ -115,19 +123,17 @@ def test_sink_fills_its_columns_after_the_first_records_expire(cluster, first, s
         assert not warnings
     else:
         assert after["b-0"].keys() == columns
-        assert warnings and all("has no column" in warning for warning in warnings)
+        assert not warnings
 
 
-def test_advice_for_a_missing_column(cluster, warned):
-    write(cluster, "mixed", records_of("a", LAYOUTS["nginx_error"], 2))
-    export(cluster, "mixed", TABLE_SINKS["fixed"]())
+def test_target_without_the_whole_line_needs_each_column(cluster, warned):
+    execute("copy.db", "CREATE TABLE mixed (key TEXT PRIMARY KEY, message TEXT)")
     write(cluster, "mixed", records_of("b", LAYOUTS["python"], 2))
-    export(cluster, "mixed", TABLE_SINKS["fixed"]())
-    [warning] = warned.take()
-    assert "'component'" in warning and "auto_evolve=True" in warning
-    write(cluster, "mixed", records_of("c", LAYOUTS["python"], 2))
+    with pytest.raises(ConnectorError, match=r"has no column.*auto_evolve=True"):
+        export(cluster, "mixed", TABLE_SINKS["fixed"]())
+    warned.take()
     export(cluster, "mixed", TABLE_SINKS["evolving"]())
-    assert copied()["c-0"]["component"] == "booking"
+    assert copied()["b-0"]["component"] == "booking"
 
 
 @pytest.mark.parametrize("sink", TABLE_SINKS.values(), ids=TABLE_SINKS)

@@ -162,14 +162,6 @@ def faults(sample: Sample, path: str, rows: list[Row] | None, messages: list[str
     entries = [entry for entry in INEXACT if entry.covers(sample, path)]
     effects, lost = {entry.effect for entry in entries}, [value for entry in entries for value in entry.lost]
     for message in messages:
-        if "has records in several partitions" in message and any(
-            sample.values.count(v) > 1 for v in sample.values
-        ):
-            continue  # the versions of the repeated key can have different partitions
-        if message.endswith("[sink-replaces-rows]") and any(
-            sample.values.count(v) > 1 for v in sample.values
-        ):
-            continue  # equal values, such as 0.0 and -0.0, are one key
         if not any(entry.message in message for entry in entries):
             yield f"unexpected message: {message}"
     for entry in entries:

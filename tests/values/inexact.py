@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 
 import pyarrow.json
 
+from tests.values.logical_types import Stored
 from tests.values.oracles import Sample
 
 
@@ -43,15 +44,15 @@ def _huge_json_integers() -> Inexact:
 
 AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
 SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
+FAR_TIMES = Stored(2**63 - 1), Stored(-(2**63))
 DATABASES = "sqlite postgresql mariadb"
-SINKS = f"json_lines_file csv_file parquet search webhook {DATABASES}"
 SPELLING = "Equal numbers of different types or scales"
 
 # fmt: off
 INEXACT = [
     Inexact("far_timestamp", SQL, "null", "became NULL in column"),
     Inexact("far_timestamp", "arrow", "null", "outside Python's range"),
-    Inexact("far_timestamp", f"parquet {DATABASES}", "null", "outside the years 1 to 9999"),
+    Inexact("far_timestamp", f"parquet {DATABASES}", "rejected", "outside the years 1 to 9999", lost=FAR_TIMES),
     Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow", JSON_SCHEMA),
     _huge_json_integers(),
     Inexact("union", "arrow", "text", "has become text", "json"),
@@ -60,11 +61,9 @@ INEXACT = [
     Inexact("map", "sql_arrow", "spelling", "have become a struct"),
     Inexact("union", "persistent_stream", "error", "needs an exact type", AVRO),
     Inexact("non_finite wide_decimal", "mariadb", "text", "has become text"),
-    Inexact("nul_character", "postgresql", "rejected", "cannot contain NUL", lost=("a\0b",)),
     Inexact("null", DATABASES, "rejected", "has no value for", lost=(None,)),
     Inexact("string bytes", "search", "rejected", "a document ID must have", "avro_bare json_schema_bare", ("", b"")),
     Inexact("int_to_double decimal", "streams_state", "spelling", SPELLING, AVRO),
-    Inexact("decimal wide_decimal", SINKS, "spelling", SPELLING, "protobuf"),
     Inexact("decimal", "streams_state", "spelling", SPELLING, JSON_SCHEMA),
     Inexact("wide_decimal", "streams_output streams_state", "text", "whose decimals are strings", JSON_SCHEMA),
     Inexact("decimal wide_decimal", "streams_state persistent_groups", "spelling", SPELLING, "protobuf"),

@@ -333,13 +333,12 @@ def parquet(bench, sample):
     assert len({table.schema.field("v").type for table in tables if "v" in table.schema.names}) <= 1
     rows = keyed(row for table in tables for row in table.to_pylist())
     first, again = (row.key for row in rows if row.id in (0, sample.values.index(sample.values[0], 1)))
-    keeps_scales = sample.topic in ("protobuf_decimal", "protobuf_wide_decimal")  # and warns
-    assert first == again or keeps_scales, "one key has two spellings"
+    assert first == again, "one key has two spellings"
     return rows
 
 
 def database(bench, sample, url):
-    export(bench, sample, url[:5], connectors.sql(url, auto_evolve=True))
+    export(bench, sample, url[:5], connectors.sql(url, key_ignore=False, auto_evolve=True))
     return table_rows(url, sample)
 
 
@@ -356,6 +355,14 @@ def table_rows(url, sample):
             ]
     finally:
         engine.dispose()
+    if sample.type == "nul_character" and url.startswith("postgresql"):  # it cannot store one
+        rows = [
+            {
+                name: cell.replace("\\x00", "\0") if isinstance(cell, str) else cell
+                for name, cell in row.items()
+            }
+            for row in rows
+        ]
     return rows_of((row["key"] if sample.has_bare_keys else {"k": row["k"]}, row) for row in rows)
 
 
@@ -386,7 +393,7 @@ def requests(bench, sample, sink, **options):
 
 @path(JSON, KEY_TEXT, is_by_key=True)
 def search(bench, sample):
-    bodies = requests(bench, sample, connectors.search)
+    bodies = requests(bench, sample, lambda url: connectors.search(url, key_ignore=False))
     lines, documents = map(from_json, b"".join(bodies).splitlines()), {}
     for line in lines:
         ((verb, target),) = line.items()

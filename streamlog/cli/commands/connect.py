@@ -91,10 +91,11 @@ COLLECTION_OBJECTS: Final = 100_000
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
     "replace": "input files, or a database as the first endpoint",
-    "append": "input files, a database to read, a cluster to mirror, or a search index or webhook to write to",
+    "append": "input files, a database to read, a cluster to mirror, or a sink",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
     "line_time": "input files",
+    "key_ignore": "a database or search index to write to",
     "include_keys": "a CSV or JSON Lines file to write to",
     "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
@@ -125,6 +126,12 @@ def add_parser(commands: Commands) -> None:
         help="the columns that identify a row: the record key for input files, and the primary key for a database",
     )
     parser.add_argument(
+        "--key-ignore",
+        action=argparse.BooleanOptionalAction,
+        help="whether a database or search index keeps every record, instead of the latest of each key "
+        "(default: the latest for a table; otherwise stop at a repeated key)",
+    )
+    parser.add_argument(
         "--id",
         type=_column_names,
         metavar="FIELD,...",
@@ -151,7 +158,7 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--include-keys",
         action=argparse.BooleanOptionalAction,
-        help="whether to write record keys to a CSV or JSON Lines file (default: only a declared topic's, to CSV)",
+        help="whether to write record keys to a CSV or JSON Lines file (default: unless the values repeat them)",
     )
     parser.add_argument(
         "--dead-letters",
@@ -214,8 +221,8 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         "--append",
         action="store_true",
         help="each input file has only new rows or corrections by --key, even under an earlier name; a SQLite file "
-        "is another database than those imported before; with --poll, a search index "
-        "or a webhook, the copy may keep rows that its source no longer has; "
+        "is another database than those imported before; with --poll or a sink, the copy may keep rows "
+        "that its source no longer has, and an export has the history of a table; "
         "from kafka://, the topic may have records of its own",
     )
     parser.add_argument(
@@ -482,8 +489,9 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             options["replace"] = True
         if arguments.exclude and endpoints.takes(source, "exclude", is_source=True):
             options["exclude"] = arguments.exclude
-        if arguments.include_keys is not None and endpoints.takes(target, "include_keys"):
-            options["include_keys"] = arguments.include_keys
+        for option in ("include_keys", "key_ignore"):
+            if getattr(arguments, option) is not None and endpoints.takes(target, option):
+                options[option] = getattr(arguments, option)
         if arguments.key and endpoints.takes(target, "key"):
             options["key"] = arguments.key
         if arguments.no_escape_formulas and endpoints.takes(target, "escape_formulas"):

@@ -82,7 +82,8 @@ def add_parsers(commands: Commands) -> None:
     resend.add_argument(
         "--to",
         metavar="TOPIC",
-        help="the destination for records whose original topic is unknown or was deleted",
+        help="the destination (default: each record's original topic); naming that topic confirms that other "
+        "groups may process the records again",
     )
     resend.add_argument(
         "--skip",

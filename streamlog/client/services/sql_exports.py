@@ -25,14 +25,8 @@ class SqlExport(Protocol):
     def check_queries(self) -> None:
         """Warn of queries that have unprocessed input and that no process runs. This writes nothing."""
 
-    def tables(self) -> dict[str, str]:
-        """Return the name of each table that a query fills, by topic."""
-
-    def key_only_columns(self) -> dict[str, str | None]:
-        """Return the key column of each view that has exactly one, by topic. It is None if the values repeat it."""
-
-    def check_key_columns(self) -> None:
-        """Warn of columns of those tables that are only in the record key."""
+    def has_table(self) -> bool:
+        """Return whether SQL declares one of the topics as a table."""
 
     def with_types(self, records: list[Record]) -> list[Record]:
         """Add the declared column types to records, in a header of `files.column_types`."""

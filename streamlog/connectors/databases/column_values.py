@@ -48,7 +48,10 @@ def json_text(value: Any) -> str:
 
 def warn_of_text(column: str, destination: str) -> None:
     """Log that a typed column has become text, which changes how its values compare."""
-    message = "it has become text, because no other type holds all its values"
+    message = (
+        "it has become text, because no other type holds all its values. Earlier rows get their original "
+        "spelling, such as 4.50, if the topic still has them"
+    )
     pitfalls.warn("column-became-text", f"column {column!r} of {destination}", message, count=0)
 
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import NUMBER, as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.running.schema_headers import (
@@ -105,12 +104,10 @@ def fields_of(record: Record, decoder: Any) -> Fields:
     fields = _object(record.value or b"", decoder)
     if fields is not None:
         return fields
-    text = _decoded(record.value, record)
+    text = _decoded(record.value)
     if text and "{" in text and (fields := _object(quote_non_finite(text.encode()), decoder)) is not None:
         return fields
-    headers = {
-        name: _decoded(content, record) for name, content in record.headers if name not in SCHEMA_HEADERS
-    }
+    headers = {name: _decoded(content) for name, content in record.headers if name not in SCHEMA_HEADERS}
     if record.value and (schema := value_schema(record)) and (schema.described or record.value[:1] == b'"'):
         with suppress(msgspec.DecodeError):  # a transform may have replaced the JSON
             return {**headers, "value": (decoder if decoder is DECODER else LOSSLESS).decode(record.value)}
@@ -160,16 +157,8 @@ def native_decimal(name: str, types: ColumnTypes, cell: Any) -> Any:
     return types.converters[name](cell) if type(cell) is str and not NUMBER.fullmatch(cell) else cell
 
 
-def _decoded(content: bytes | None, record: Record) -> str | None:
-    if content is None:
-        return None
-    try:
-        return content.decode()
-    except UnicodeDecodeError:
-        location = f"offset {record.offset} of partition {record.partition}"
-        message = f"bytes that are not UTF-8 are stored as U+FFFD, first at {location}"
-        pitfalls.warn("invalid-utf8-replaced", f"topic {record.topic!r}", message, count=0)
-        return content.decode("utf-8", "replace")
+def _decoded(content: bytes | None) -> str | None:
+    return None if content is None else content.decode("utf-8", "backslashreplace")
 
 
 def _object(content: bytes, decoder: Any) -> Fields | None:

@@ -8,42 +8,55 @@ from __future__ import annotations
 
 from typing import Final
 
+from streamlog.connectors.running.key_index import Entry, KeyIndex, entry_for
 from streamlog.connectors.running.schema_headers import key_versions
 from streamlog.record import Record
 
 KEYS_MAX: Final = 100_000
+"""The number of keys in memory. Further ones are in a `KeyIndex`, which is slower."""
 
 _Latest = dict[tuple[str, bytes], tuple[int, int]]
 """The partition and timestamp of the latest record, by topic and key."""
 
 
 class MovedKeys:
-    """The origin of the latest written record, for the first `KEYS_MAX` keys."""
+    """The origin of the latest written record, for each key of a topic with several partitions."""
 
     def __init__(self) -> None:
         self._written: _Latest = {}
         self._pending: _Latest = {}
+        self._index: KeyIndex | None = None
 
-    def find(self, records: list[Record]) -> dict[int, bool]:
-        """Map the `id` of each record that may be older than its key's latest in another partition to whether it is.
-
-        With equal timestamps, the order is unknown. A newer record has arrived in order, so it is left out.
-        """
-        moved, self._pending = {}, {}
+    def find(self, records: list[Record]) -> set[int]:
+        """Return the `id` of each record that is older than its key's latest in another partition."""
+        outdated, self._pending = set(), {}
+        others: list[tuple[Record, Entry]] = []
         for record in records:
             if record.key is None:
                 continue
             versions = key_versions(record) if record.headers else None
             key = record.topic, versions.spellings[0].encode() if versions else record.key
+            if len(self._written) >= KEYS_MAX and key not in self._written:
+                others.append((record, entry_for(*key, record)))
+                continue
             latest = self._pending.get(key) or self._written.get(key)
-            if latest and latest[0] != record.partition and record.timestamp <= latest[1]:
-                moved[id(record)] = record.timestamp < latest[1]
-            if not moved.get(id(record)):
+            if latest and latest[0] != record.partition and record.timestamp < latest[1]:
+                outdated.add(id(record))
+            else:
                 self._pending[key] = record.partition, record.timestamp
-        return moved
+        if others:
+            self._index = self._index or KeyIndex()
+            for at, known, is_later in self._index.add([entry for _, entry in others]):
+                if not is_later and known[3] != others[at][0].partition:
+                    outdated.add(id(others[at][0]))
+        return outdated
 
     def on_written(self) -> None:
         """Remember the records of the last call of `find`."""
-        for key, latest in self._pending.items():
-            if len(self._written) < KEYS_MAX or key in self._written:
-                self._written[key] = latest
+        self._written.update(self._pending)
+
+    def close(self) -> None:
+        """Delete the keys."""
+        if self._index is not None:
+            self._index.close()
+        self._written, self._index = {}, None

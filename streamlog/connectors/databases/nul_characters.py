@@ -1,4 +1,4 @@
-"""Replace the NUL characters that PostgreSQL cannot store in text, so that one log line does not stop a sink."""
+"""Escape the NUL characters that PostgreSQL cannot store in text, so that one log line does not stop a sink."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.databases.row_changes import Change
 from streamlog.connectors.databases.sql_types import sa, without_domains
 from streamlog.record import Record
@@ -19,21 +18,13 @@ def may_have_nul(record: Record) -> bool:
 
 
 def without_nuls(change: Change) -> Change:
-    """Return a change with U+FFFD for each NUL. Key columns stay as they are, because two rows could become one."""
+    """Return a change with an escape sequence for each NUL, as SQL shows undecodable bytes."""
     target = change.target
     replaced = {
         name: cleaned
         for name, value in change.row.items()
-        if name not in target.keys
-        and not _stores_escapes(target.table.columns[name].type)
-        and (cleaned := _replaced(value)) is not value
+        if not _stores_escapes(target.table.columns[name].type) and (cleaned := _replaced(value)) is not value
     }
-    if not replaced:
-        return change
-    record = change.record
-    location = f"offset {record.offset} of partition {record.partition}"
-    message = f"NUL characters are stored as U+FFFD, because PostgreSQL rejects them, first at {location}"
-    pitfalls.warn("invalid-utf8-replaced", f"table {target.table.fullname!r}", message, count=0)
     return msgspec.structs.replace(change, row={**change.row, **replaced})
 
 
@@ -47,7 +38,7 @@ def _replaced(value: Any) -> Any:
     """Return a value without NULs in its strings, or the same object if it has none."""
     cleaned: Any
     if isinstance(value, str):
-        cleaned = value.replace("\0", "\ufffd")
+        cleaned = value.replace("\0", r"\x00")
     elif isinstance(value, list):
         cleaned = list(map(_replaced, value))
     elif isinstance(value, dict):

@@ -49,6 +49,15 @@ def rewound(rows: Rows, dropped: Collection[TableName]) -> dict[str, int]:
     return changed
 
 
+def assumed(rows: Rows, connector: str, table: TableName) -> dict[str, int]:
+    """Return the rows which say that a table has the records of a connector's positions without recorded tables."""
+    return {
+        _table_row(place, table): 0
+        for place, position in current_positions(rows).items()
+        if place.startswith(f"{connector} ") and position.offset and refill_end(rows, place) is None
+    }
+
+
 def refill_end(rows: Rows, place: str) -> int | None:
     """Return the offset at which a refill ends, 0 if there is none, or `None` if tables were not recorded."""
     return rows.get(_refill_row(place))

@@ -38,16 +38,19 @@ class Change(msgspec.Struct, gc=False):
     new_key: Fields | None = None
 
 
-def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) -> Change:
-    """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit."""
+def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None, nulls: Fields) -> Change:
+    """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit.
+
+    `nulls` has the columns that become NULL if the entry omits them.
+    """
     if entry.fields is not None:
         is_complete = row.keys() >= target.required
         operation = (
             INSERT if key is None else UPSERT if is_complete and target.constraints.allows_upsert else MERGE
         )
         if not is_complete and target.keys and entry.is_partial:
-            operation = UPDATE
-        return Change(entry.record, target, operation, row, key)
+            return Change(entry.record, target, UPDATE, row, key)
+        return Change(entry.record, target, operation, nulls | row, key)
     if entry.truncates:
         return Change(entry.record, target, TRUNCATE, {})
     new_key = target.by_column(entry.new_key or {}) if target.constraints.cascades else {}
@@ -133,10 +136,7 @@ def runs(changes: list[Change]) -> Iterator[list[Change]]:
             change.target is not target
             or change.operation != operation
             or change.key in keys
-            or (
-                change.row.keys() != names
-                and not (change.row.keys() ^ names).isdisjoint(change.target.defaulted)
-            )
+            or change.row.keys() != names
         ):
             if run:
                 yield run
@@ -156,11 +156,11 @@ def _replaces(change: Change, previous: Change) -> bool:
     """
     if change.operation in (UPDATE, DELETE):
         return change.operation == DELETE
-    omitted = [name for name in change.target.defaulted if name not in change.row]
     if previous.operation == DELETE:
         # The delete restores defaults and may cascade. Change data capture has records for cascaded changes.
-        return not omitted and (not change.target.constraints.cascades or is_captured(previous.record))
-    return previous.row.keys().isdisjoint(omitted)
+        is_whole = change.row.keys() >= change.target.types.keys() - change.target.computed
+        return is_whole and (not change.target.constraints.cascades or is_captured(previous.record))
+    return previous.row.keys() <= change.row.keys()
 
 
 def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:

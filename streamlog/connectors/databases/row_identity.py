@@ -14,17 +14,16 @@ A record key that the key columns cannot hold selects no row in any case, so it 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
-from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
-from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import json_text
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, Fields, RowEntry
 from streamlog.connectors.databases.row_changes import Change, change_of
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.tables import Target
+from streamlog.connectors.databases.tables import ColumnTypeError, Target
 from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.schema_headers import key_spellings, key_versions
 from streamlog.errors import ConnectorError
@@ -34,6 +33,10 @@ from streamlog.values.keys import is_typed_string
 _LOOKUPS_MAX: Final = 900
 _CHANGED_KEY: Final = (
     "If the source's primary key has changed, import it into a new topic and copy that to a new table"
+)
+_DELETING: Final = (
+    "To delete rows, set key= to a unique column that holds the record key. If the keys are the row numbers of "
+    "files, import those with `--key` into a new topic and table"
 )
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]{1,100}\s*")
 
@@ -48,7 +51,7 @@ class Identified(NamedTuple):
 
 
 class RowIdentity:
-    """Match the records of one sink with rows, and warn if their keys cannot identify rows."""
+    """Match the records of one sink with rows."""
 
     def __init__(self, database: Database, key: str | None) -> None:
         self._database = database
@@ -57,28 +60,24 @@ class RowIdentity:
         """The tables whose rows are known not to be identified by record keys."""
         self._unfit: set[str] = set()
         """The tables whose key columns could not hold some record key."""
-        self._spell_checked: set[str] = set()
 
-    def changes(self, target: Target, entries: list[RowEntry], is_by_fields: bool) -> Identified:
-        """Convert entries to changes.
+    def changes(
+        self, target: Target, entries: list[RowEntry], is_by_fields: bool, nulls: Mapping[str, Fields]
+    ) -> Identified:
+        """Convert entries to changes. `nulls` has the columns that each topic sets to NULL by omitting them.
 
         Raises:
             ConnectorError: A key has gained a field, so that different keys would share a row.
         """
         self._check_keys(target, entries)
-        self._check_spelling(target, entries)
-        for name in target.computed - target.computed_keys:
-            if any(target.by_column(entry.fields or {}).get(name) is not None for entry in entries):
-                subject = f"column {name!r} of table {target.table.fullname!r}"
-                pitfalls.warn(
-                    "generated-column-ignored", subject, "it is generated, so its field is ignored", count=0
-                )
         self._adopt_stored_keys(target, entries)
         rows: list[tuple[RowEntry, Fields, bool]] = []
         doubts: list[tuple[RowEntry, Fields, Fields]] = []
         errors: dict[int, Exception] = {}
         for entry in entries:
             try:
+                if not (target.keys or entry.fields is not None or entry.truncates):
+                    raise ValueError(f"the record is a tombstone, but {missing_key(target)}")
                 row = target.row_of(entry)
                 is_complete = None not in map(row.get, target.keys)
                 if not is_complete and entry.fields and self._has_lost_key(target, entry):
@@ -90,16 +89,18 @@ class RowIdentity:
                     doubts.append((entry, row, key))
                 rows.append((entry, row, not is_complete and entry.key not in (None, {})))
             except ValueError as error:
-                has_changed = _has_changed_key(target, entry)
-                errors[id(entry)] = ValueError(f"{error}. {_CHANGED_KEY}") if has_changed else error
+                advice = _CHANGED_KEY if _has_changed_key(target, entry) else ""
+                if not advice and entry.fields is None and target.keys and not self.is_record_key(target):
+                    advice = _DELETING
+                errors[id(entry)] = _with_advice(error, advice)
         for entry, key in _contradicted(target, doubts):
             fields = target.by_column(entry.fields or {})
             problem = _difference(entry, key)
-            if self._is_record_key(target) or (entry.fields and None in map(fields.get, target.keys)):
+            if self.is_record_key(target) or (entry.fields and None in map(fields.get, target.keys)):
                 errors[id(entry)] = ValueError(f"{problem}, which identifies {target.rows_name}")
             else:
                 is_by_fields = True
-                self._on_contradiction(target, problem)
+                self._unkeyed.add(target.table.fullname)
         changes = []
         keys = target.equality.keys_of([row for _, row, _ in rows])
         self._adopt_stored_rows(target, [(entry, row) for entry, row, _ in rows], keys)
@@ -108,33 +109,28 @@ class RowIdentity:
                 if needs_key and is_by_fields:
                     raise ValueError(
                         f"the record has only its key, but {target.rows_name} are identified by the field "
-                        f"{', '.join(target.keys)}, which has differed from the key in other records"
+                        f"{', '.join(target.keys)}, which has differed from the key in other records. {_DELETING}"
                     )
-                changes.append(change_of(target, entry, row, row_key))
+                changes.append(change_of(target, entry, row, row_key, nulls[entry.record.topic]))
             except ValueError as error:
                 errors[id(entry)] = error
         refused = [(entry.record, errors[id(entry)]) for entry in entries if id(entry) in errors]
         return Identified(changes, refused, is_by_fields)
 
-    def without_outdated(self, identified: Identified, moved: dict[int, bool]) -> list[Change]:
-        """Warn of the result of `MovedKeys.find`, and omit the changes that would overwrite a newer record."""
-        changes = []
-        for change in identified.changes:
-            if change.key is not None and id(change.record) in moved:
-                message = (
-                    f"a key of topic {change.record.topic!r} has records in several partitions, which have no "
-                    "common order, so rows may be outdated or deleted ones may reappear"
-                )
-                _warn("key-in-several-partitions", change.target, message)
-                is_by_key = not identified.is_by_fields and change.target.table.fullname not in self._unfit
-                if is_by_key and moved[id(change.record)]:
-                    continue
-            changes.append(change)
-        return changes
+    def without_outdated(self, identified: Identified, outdated: set[int]) -> list[Change]:
+        """Omit the changes that would overwrite a newer record, given the result of `MovedKeys.find`."""
+        return [
+            change
+            for change in identified.changes
+            if id(change.record) not in outdated
+            or change.key is None
+            or identified.is_by_fields
+            or change.target.table.fullname in self._unfit
+        ]
 
     def has_contradicting_row(self, target: Target, entries: list[RowEntry]) -> bool:
-        """Return whether the table has the row of an entry whose fields contradict its key, and warn if so."""
-        if self._is_record_key(target):
+        """Return whether the table has the row of an entry whose fields contradict its key."""
+        if self.is_record_key(target):
             return False
         self._adopt_stored_keys(target, entries)
         doubts = []
@@ -143,23 +139,23 @@ class RowIdentity:
                 row = target.row_of(entry)
                 if None not in map(row.get, target.keys) and (key := self._key_in_doubt(target, entry, row)):
                     doubts.append((entry, row, key))
-        for entry, key in _contradicted(target, doubts):
+        for entry, _ in _contradicted(target, doubts):
             row = target.row_of(entry)
             self._adopt_stored_rows(target, [(entry, row)], [True])
             matches = target.equality.matches(row)
             with suppress(ValueError), self._database.transaction() as connection:
                 if connection.scalar(sa.select(1).where(*matches).limit(1)):
-                    self._on_contradiction(target, _difference(entry, key))
+                    self._unkeyed.add(target.table.fullname)
                     return True
         return False
 
     def check_option(self, target: Target) -> None:
-        """Warn if the `key` option cannot identify the table's rows."""
+        """Raise `ConnectorError` if the `key` option cannot identify the table's rows."""
         if self._key is not None and not target.has_named_key:
-            effect = (
-                f"its primary key ({', '.join(target.keys)}) is used" if target.keys else "rows are appended"
+            raise ConnectorError(
+                f"key={self._key!r} is not a unique column of table {target.table.fullname!r}. Add a unique index, "
+                "drop the table to have it written again, or remove key= (--key)"
             )
-            _warn("key-option-not-unique", target, f"key={self._key!r} is not a unique column, so {effect}")
 
     def is_unkeyed(self, target: Target) -> bool:
         """Return whether earlier records have shown that record keys do not identify the table's rows."""
@@ -172,26 +168,7 @@ class RowIdentity:
         fields = target.by_column(entry.fields or {})
         return all(fields.get(name) is None or str(fields[name]) == str(key[name]) for name in key)
 
-    def _check_spelling(self, target: Target, entries: list[RowEntry]) -> None:
-        """Warn if a column created for the `key` option is not a field of the first batch, but resembles one."""
-        if not (target.is_inferred and target.has_named_key) or target.table.fullname in self._spell_checked:
-            return
-        self._spell_checked.add(target.table.fullname)
-        parts = (part for entry in entries for part in (entry.fields, entry.key) if isinstance(part, dict))
-        fields = {name for part in parts for name in target.by_column(part)}
-        for key in sorted(set(target.keys) - fields):
-            # A name such as `customer_id` for the record key is not a misspelling of `customer`.
-            others = [name for name in fields - set(target.keys) if abs(len(name) - len(key)) <= 1]
-            listed = [name.strip() for name in key.split(",")]
-            near = listed if fields.issuperset(listed) else get_close_matches(key, others, 1, 0.75)
-            if near:
-                message = (
-                    f"its key column {key!r} is not a field (did you mean {' and '.join(map(repr, near))}?), "
-                    "so only record keys can identify its rows"
-                )
-                _warn("key-option-not-a-field", target, message)
-
-    def _is_record_key(self, target: Target) -> bool:
+    def is_record_key(self, target: Target) -> bool:
         """Return whether the sink created the key column to hold the record key."""
         return self._key is None and target.is_inferred and target.keys in ([KEY], [ALTERNATE_KEY])
 
@@ -204,25 +181,15 @@ class RowIdentity:
         key: Fields = {}
         with suppress(ValueError):
             key = target.converted(key_fields(target, entry))
-        if len(key) < len(target.keys) and target.table.fullname not in self._unfit:
+        if len(key) < len(target.keys):
             self._unfit.add(target.table.fullname)
-            problem = f"the key {json_text(entry.key):.100} does not fit the key columns"
-            _warn_of_fields("key-does-not-fit", target, problem, "tombstones with such keys")
         return {name: value for name, value in key.items() if value is not None and value != row[name]}
 
     def _check_keys(self, target: Target, entries: list[RowEntry]) -> None:
-        """Report keys that the table cannot tell apart."""
+        """Raise `ConnectorError` for keys that the table cannot tell apart."""
         table, keys = target.table.fullname, set(target.keys)
-        keyed = (entry for entry in entries if entry.key not in (None, {}))
-        if not keys and not all(entry.is_event for entry in keyed):
-            unique = [name for index in target.unique_indexes for name in index if name and len(index) == 1]
-            remedy = f"Set key={unique[0]!r}" if unique else "Add a primary key"
+        if not keys and not all(entry.is_event for entry in entries if entry.key not in (None, {})):
             self._unkeyed.add(table)
-            message = (
-                "it has no primary key, so records with the same key become separate rows and "
-                "tombstones delete nothing"
-            )
-            _warn("table-has-no-key", target, message, f"{remedy} to keep one row for each key")
         for entry in entries if keys and not target.has_named_key else ():
             if not isinstance(entry.key, dict) or entry.key.keys() == keys:
                 continue
@@ -231,16 +198,13 @@ class RowIdentity:
             if not extra or keys.isdisjoint(key):
                 continue
             versions = key_versions(entry.record)
-            added = extra if target.is_inferred else [n for n in extra if versions and n in versions.added]
-            message = (
-                f"the key {json_text(key):.100} has the field {(added or extra)[0]!r}, which is not in the "
-                f"primary key of table {table!r}, so different keys would share a row"
+            added = [name for name in extra if versions and name in versions.added]
+            advice = f". {_CHANGED_KEY}" if is_change(entry.record.headers) else ""
+            raise ConnectorError(
+                f"the key {json_text(key):.100} has the field {(added or extra)[0]!r}, which is not in the primary "
+                f"key of table {table!r}, so different keys would share a row. Add it to the primary key, or set "
+                f"key={','.join(target.keys)!r} to ignore it{advice}"
             )
-            remedy = f"Add it to the primary key, or set key={','.join(target.keys)!r} to ignore it"
-            if added and self._key is None:
-                advice = f". {_CHANGED_KEY}" if is_change(entry.record.headers) else ""
-                raise ConnectorError(f"{message}. {remedy}{advice}")
-            _warn("key-has-extra-field", target, message, remedy)
 
     def _has_lost_key(self, target: Target, entry: RowEntry) -> bool:
         """Return whether the source has renamed its only key column, which would then get the whole key as JSON."""
@@ -311,20 +275,20 @@ class RowIdentity:
                     chosen[key] = dict(zip(target.spellings, values, strict=True))
                 row.update(chosen.get(key, {}))
 
-    def _on_contradiction(self, target: Target, problem: str) -> None:
-        if not self.is_unkeyed(target):
-            self._unkeyed.add(target.table.fullname)
-            _warn_of_fields("key-differs-from-fields", target, problem, "all tombstones")
+
+def missing_key(target: Target) -> str:
+    """Return the end of an error message about a table without a key."""
+    unique = [name for index in target.unique_indexes for name in index if name and len(index) == 1]
+    remedy = f"Set key={unique[0]!r}" if unique else "Add one"
+    return (
+        f"table {target.table.fullname!r} has no primary key. {remedy} to keep one row for each key, or pass "
+        "--key-ignore (key_ignore=True) to append the records"
+    )
 
 
-def _warn_of_fields(name: str, target: Target, problem: str, rejected: str) -> None:
-    effect = f"The fields identify rows by {', '.join(target.keys)}, so {rejected} are rejected"
-    _warn(name, target, f"{problem}. {effect}")
-
-
-def _warn(name: str, target: Target, message: str, remedy: str | None = None) -> None:
-    """Warn without a count, because the records of a batch may be converted several times."""
-    pitfalls.warn(name, f"table {target.table.fullname!r}", message, count=0, remedy=remedy)
+def _with_advice(error: ValueError, advice: str) -> ValueError:
+    kind = ColumnTypeError if isinstance(error, ColumnTypeError) and advice != _CHANGED_KEY else ValueError
+    return kind(f"{error}. {advice}") if advice else error
 
 
 def key_fields(target: Target, entry: RowEntry) -> Fields:
@@ -338,7 +302,9 @@ def key_fields(target: Target, entry: RowEntry) -> Fields:
     if key is None or len(target.keys) != 1:
         return {}
     [name] = target.keys
-    return {name: int(key) if isinstance(target.types[name], sa.Integer) and _INTEGER.fullmatch(key) else key}
+    return target.binary_key(entry.record) or {
+        name: int(key) if isinstance(target.types[name], sa.Integer) and _INTEGER.fullmatch(key) else key
+    }
 
 
 def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:

@@ -113,7 +113,7 @@ class RowWriter:
             for change, error in pending:
                 if (last := last_applied.get((change.target, (change.key,)), -1)) > position[id(change)]:
                     kept = change.row.keys() - changes[last].row.keys()
-                    if changes[last].operation != DELETE and not kept.isdisjoint(change.target.defaulted):
+                    if changes[last].operation != DELETE and kept:
                         rejected.append((change, error))
                     continue
                 if id(change) in self._new and last_inserted.get(change.target, -1) > position[id(change)]:
@@ -227,7 +227,7 @@ class RowWriter:
             if signature not in self._upserts:
                 self._upserts[signature] = self._database.upsert(target.table, target.keys, names)
             upsert = self._upserts[signature]
-        if set(map(len, rows)) != {len(names)} or target.computed_keys:
+        if target.computed_keys:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_other_index = [index.keys() for index in target.unique_indexes] not in ([], [set(target.keys)])
         if is_upsert and not self._database.can_upsert(names, has_other_index):

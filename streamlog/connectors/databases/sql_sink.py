@@ -7,8 +7,7 @@ The rows of a batch and its offsets are written in one database transaction, so 
 once, even after a crash. Offsets are stored in the table `streamlog_offsets`.
 
 A missing table is created with the fields of the first records as its columns. `row_identity.py` decides which
-row a record changes. A column that a record omits
-gets its default in a new row, and is set to NULL if it has none.
+row a record changes, and `record_fields.py` which of the columns that it omits become NULL.
 
 Foreign keys and unique columns can make a batch fail in one order and succeed in another. The sink tries, each
 in its own transaction:
@@ -24,10 +23,11 @@ Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -37,8 +37,7 @@ from streamlog.connectors.databases import refills
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.entries import (
-    ALTERNATE_KEY,
-    KEY,
+    Fields,
     RowEntry,
     entry_of,
     is_captured,
@@ -46,12 +45,14 @@ from streamlog.connectors.databases.entries import (
 )
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.nul_characters import may_have_nul, without_nuls
+from streamlog.connectors.databases.record_fields import nulled_columns
+from streamlog.connectors.databases.record_keys import replacing_records, without_row_key
+from streamlog.connectors.databases.replayed_records import REACHED, AppendedRecords, reached_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
-from streamlog.connectors.databases.row_identity import Identified, RowIdentity
+from streamlog.connectors.databases.row_identity import Identified, RowIdentity, missing_key
 from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
 from streamlog.connectors.databases.sql_types import sa, value_kind
 from streamlog.connectors.databases.table_checks import (
-    ErasedColumns,
     Key,
     count_other_rows,
     is_empty,
@@ -62,24 +63,36 @@ from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
-from streamlog.connectors.running.missing_columns import FILE, MissingColumns
+from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink import Batches, Sink, Written
+from streamlog.connectors.running.schema_headers import with_key_schema
+from streamlog.connectors.running.sink import Batches, Repeated, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
+from streamlog.files.change_headers import is_change
 from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 
 OFFSETS: Final = "streamlog_offsets"
 _HISTORY_BATCHES_MAX: Final = 50
 """The number of earlier batches that are searched for an explanation before a warning."""
+_GRANT: Final = (
+    "To copy captured changes without checking foreign keys again, run `GRANT SET ON PARAMETER "
+    "session_replication_role TO` the sink's user"
+)
 _KEYS_CHECKED: Final = "streamlog_keys_checked"
 """The marker of an offsets table whose connectors have always compared record keys with fields."""
 
 
 def sql(
-    url: str, table: str | None = None, *, key: str | Sequence[str] | None = None, auto_evolve: bool = False
+    url: str,
+    table: str | None = None,
+    *,
+    key: str | Sequence[str] | None = None,
+    key_ignore: bool | None = None,
+    auto_evolve: bool | None = None,
+    append: bool = False,
 ) -> SqlSink:
     """Create a sink that writes to SQLite, PostgreSQL, MySQL or MariaDB.
 
@@ -91,8 +104,13 @@ def sql(
         key: The column that identifies a row: a unique column of an existing table, or the primary key of a
             table that the sink creates. Defaults to the table's primary key, which is `"key"` in a new table if
             records have keys. For a composite key, pass a list or `"city,minute"`.
-        auto_evolve: Whether to add columns for new fields and widen columns for new values. Otherwise the
-            error contains the statement to run.
+        key_ignore: Whether to append each record although it has a key. The default is `True` for event stores
+            and declared topics of events, and `False` for tables. Otherwise the sink stops before a record
+            replaces another, unless you have passed `key` or created the table.
+        auto_evolve: Whether to add columns for new fields and widen columns for new values. By default, the sink
+            does so in the tables that it has created. Otherwise the error contains the statement to run.
+        append: Whether the table may keep rows that the topic no longer has, as after the topic was deleted and
+            created again. Otherwise the sink stops.
 
     Raises:
         ConfigError: `url`, `table` or `key` is invalid, or a required package is not installed.
@@ -105,24 +123,37 @@ def sql(
         key = ",".join(key)
     database = database_for(url)
     database.check_destination(url)
-    return SqlSink(database, table, key, auto_evolve)
+    return SqlSink(database, table, key, key_ignore, auto_evolve, append)
 
 
 class SqlSink(Sink):
     """A sink that writes records as table rows."""
 
     keeps_positions = True
-    keeps_rows = True
+    checks_topic_ids = True
     waits_for_records = True
     creates_tables = True
     reads = "columns"
     first_records_max = 2_000
     records_max = 10_000
 
-    def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
+    def __init__(
+        self,
+        database: Database,
+        table: str | None,
+        key: str | None,
+        key_ignore: bool | None,
+        auto_evolve: bool | None,
+        append: bool,
+    ) -> None:
         self._database = database
         self._table = table
-        self.may_replace_events = key is None
+        self._key = key
+        self._key_ignore = key_ignore
+        self.may_replace_events = key is None and key_ignore is None
+        self.keeps_rows = not (append or key_ignore)
+        self.appends = append
+        self._connector = ""
         self._definitions = TableDefinitions(database, key, auto_evolve)
         self._identity = RowIdentity(database, key)
         self._targets: dict[str, Target] = {}
@@ -130,8 +161,9 @@ class SqlSink(Sink):
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
         self._has_checked_keys = False
-        self._erased_columns = ErasedColumns(database)
-        self._missing_columns = MissingColumns()
+        self._appended = AppendedRecords(database)
+        self._new_rows: dict[str, int] = {}
+        """The rows of the offsets table, other than positions, that the current batch adds."""
         self._defaults: dict[str, dict[tuple[str, str], RowEntry]] = {}
         """For each table, a row with the defaults of added columns from each topic and source table."""
         self._written: Written = lambda positions=None: iter(())
@@ -146,13 +178,6 @@ class SqlSink(Sink):
             .where(offsets.c.place == sa.bindparam("name"), offsets.c.next_offset == sa.bindparam("old"))
             .values(next_offset=sa.bindparam("new"))
         )
-
-    def evolve_own_tables(self) -> None:
-        """Apply `auto_evolve` to the tables that a sink has created."""
-        self._definitions.evolves_own_tables = True
-
-    def expect_untyped_decimals(self, fields: set[str]) -> None:
-        self._definitions.untyped_decimals |= fields
 
     def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
         [name] = self._table_names([example])
@@ -172,10 +197,13 @@ class SqlSink(Sink):
         # No record needs the table yet, so the connector does not fail if its user may not create it.
         with suppress(ConnectorError):
             if (target := self._existing(name, example)) is not None:
-                self._add_defaults(name, target, [entry])
+                target = self._add_defaults(name, target, [entry])
+                if target.is_inferred and self._definitions.may_evolve(target):
+                    self._load(name, example, [entry])
             elif not self._invalid_table(name, example):
                 self._check_not_dropped(name)
-                self._load(name, example, [entry])
+                keyed = example if self._key_ignore is None else self._keyed(example, None)
+                self._load(name, example, [entry_of(keyed or example)])
 
     def _add_defaults(self, name: str, target: Target, entries: list[RowEntry]) -> Target:
         """Add the columns with defaults that `entries` have, even as null, and fill them in the existing rows."""
@@ -201,13 +229,14 @@ class SqlSink(Sink):
         }
 
     def close(self) -> None:
-        self._moved_keys = MovedKeys()
+        self._moved_keys.close()
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
         self._targets = {}
         self._names = {}
         self._destinations = set()
+        self._appended = AppendedRecords(self._database)
         with self._database.transaction() as connection:
             self._database.lock_definition(connection, OFFSETS)
             definition = self._database.new_table(
@@ -224,12 +253,13 @@ class SqlSink(Sink):
 
     def prepare(self, connector: str, written: Written) -> None:
         """Rewind the partitions whose records were in a table that has been dropped."""
+        self._connector = connector
         self._written = written
         recorded = refills.written_tables(self.positions())
         tables = {table for place, table in recorded if place.startswith(f"{connector} ")}
         with self._database.transaction() as connection:
             if self._table:
-                tables &= {resolve(self._database, connection, self._table, NameSource.OPTION)}
+                tables &= {resolve(self._database, connection, self._table, NameSource.OPTION, tables)}
             inspector = sa.inspect(connection)
             dropped = {table for table in tables if not inspector.has_table(table.name, table.schema)}
         self._own_tables = tables - dropped
@@ -255,12 +285,13 @@ class SqlSink(Sink):
     def select(
         self, records: list[Record], originals: list[Record], positions: Mapping[str, int]
     ) -> list[Record]:
-        """Note the tables of a batch. During a refill, omit the records that their tables already have."""
+        """Note the tables of a batch. After a refill or a reset, omit the records that their tables already have."""
         names = self._table_names(records)
         routes = [
             (record.topic, record.partition, name) for record, name in zip(originals, names, strict=True)
         ]
         by_partition = {at.place.split(" ")[1]: at for at in current_positions(positions).values()}
+        starts = dict(zip(reversed(routes), reversed(range(len(routes))), strict=True))
         firsts = {}
         self._destinations = set()
         for route, index in dict(zip(routes, range(len(routes)), strict=True)).items():
@@ -277,11 +308,58 @@ class SqlSink(Sink):
                 firsts[route] = refills.first_needed(self._positions, position.place, table)
             if last.offset >= firsts.get(route, 0):
                 self._destinations.add((position.place, name))
-        if not firsts:
-            return list(records)
-        return [
-            record for at, record in enumerate(records) if originals[at].offset >= firsts.get(routes[at], 0)
-        ]
+        reached = {place: self._positions.get(REACHED + at.key, 0) for place, at in by_partition.items()}
+        needed: Iterable[int] = range(len(records))
+        if firsts or any(
+            originals[at].offset < reached[f"{route[0]}-{route[1]}"] for route, at in starts.items()
+        ):
+            needed = [
+                at
+                for at, (topic, partition, name) in enumerate(routes)
+                if originals[at].offset >= firsts.get(routes[at], 0)
+                and not (
+                    originals[at].offset < reached[f"{topic}-{partition}"]
+                    and (target := self._existing(name, records[at]))
+                    and self._appended.has(target, records[at])
+                )
+            ]
+        keyed = {routes[at]: records[at] for at in needed if records[at].key is not None}
+        targets = {name: self._existing(name, record) for (_, _, name), record in keyed.items()}
+        for (topic, _, name), record in keyed.items():
+            self._check_has_key(targets[name], topic, record)
+        if self._key_ignore is None or not keyed:
+            return [records[at] for at in needed]
+        return list(filter(None, (self._keyed(records[at], targets.get(names[at])) for at in needed)))
+
+    def _keyed(self, record: Record, target: Target | None) -> Record | None:
+        """Apply `key_ignore`."""
+        if record.key is None:
+            return record
+        if self._key_ignore:
+            return without_row_key(record, target, self._key is not None)
+        return record if target is not None else with_key_schema(record, is_of_event=False)
+
+    def _check_has_key(self, target: Target | None, topic: str, record: Record) -> None:
+        """Raise `ConnectorError` if the rows of a topic that is a table would be appended."""
+        if target is None or target.keys or self._key_ignore or (entry := entry_of(record)).is_event:
+            return
+        if entry.key != {} and (is_change(record.headers) or self.is_table(topic)):
+            raise ConnectorError(f"topic {topic!r} is a table, but {missing_key(target)}")
+
+    def replacing(self, records: list[Record], repeated: Repeated) -> Iterator[tuple[Record, str]]:
+        reached: dict[str, int] = {}  # also in the generations before a restore
+        for key, offset in self._positions.items():
+            if key.startswith((f"{self._connector} ", f"{REACHED}{self._connector} ")):
+                partition = key.split(" ")[-2]
+                reached[partition] = max(offset, reached.get(partition, 0))
+        groups: dict[tuple[str, str], list[Record]] = {}
+        for record, name in zip(records, self._table_names(records), strict=True):
+            groups.setdefault((name, record.topic), []).append(record)
+        for (name, topic), own in groups.items():
+            if self._invalid_table(name, own[0]):
+                continue
+            is_new = [record.offset >= reached.get(f"{topic}-{record.partition}", 0) for record in own]
+            yield from replacing_records(self._database, self._existing(name, own[0]), own, is_new)
 
     def count_other_rows(self, batches: Batches) -> Mapping[str, int]:
         keys: dict[Target, set[Key | None]] = {}
@@ -318,35 +396,24 @@ class SqlSink(Sink):
                     continue
                 if self._identity.has_contradicting_row(target, entries):
                     markers[marker] = 0
-        if not is_complete:
-            message = (
-                "the sink cannot check the keys of records that an earlier release wrote and the topic no longer "
-                "has. If they differed from the key columns, a tombstone may delete the wrong row"
-            )
-            pitfalls.warn("written-keys-unchecked", f"connector {connector!r}", message, count=0)
+        if not is_complete:  # the keys of the deleted records may have differed
+            own = (at.place.split(" ") for at in current_positions(self._positions).values())
+            for topic in {words[1].rpartition("-")[0] for words in own if words[0] == connector}:
+                self._existing(self._table or topic, Record(topic=topic))
+            targets = (target for target in self._targets.values() if target.keys)
+            markers |= {_marker(target): 0 for target in targets if not self._identity.is_record_key(target)}
         self._apply([], markers)
 
-    def remedy_for_replacing(self, record: Record) -> str | None:
-        entry = entry_of(record)
-        target = self._targets.get(self._table or entry.table or record.topic)
-        if target is None or not target.is_inferred:  # the user has chosen the primary key
-            return None
-        is_by_parts = isinstance(entry.key, dict) and target.by_column(entry.key).keys() == set(target.keys)
-        if not is_by_parts and target.keys not in ([KEY], [ALTERNATE_KEY]):
-            return None
-        return (
-            "To keep every record, write to a new table, and set key= to a unique field or remove the keys with "
-            f"transform=. If one row per key is intended, set key={','.join(target.keys)!r}"
-        )
-
-    def has_appended_rows(self, places: list[str]) -> bool:
+    def has_rows(self, places: list[str]) -> bool:
         tables = {table for place, table in refills.written_tables(self._positions) if place in places}
         with suppress(ConnectorError), self._database.transaction() as connection:  # it may only have INSERT
-            targets = (
-                self._definitions.target_for(connection, table, []) for table in tables & self._own_tables
-            )
+            for place in places:
+                if self._positions.get(place) and refills.refill_end(self._positions, place) is None:
+                    topic = place.split(" ")[1].rpartition("-")[0]
+                    tables.add(self._resolve(connection, self._table or topic, Record(topic=topic)))
+            has_table = sa.inspect(connection).has_table
             return any(
-                target and not target.keys and not is_empty(connection, target.name) for target in targets
+                has_table(table.name, table.schema) and not is_empty(connection, table) for table in tables
             )
         return True
 
@@ -376,74 +443,84 @@ class SqlSink(Sink):
         return self._write(records, positions, may_wait=True)
 
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
-        moved = self._moved_keys.find(records)
+        moved = self._moved_keys.find(records if self.has_partitions else [])
+        self._new_rows = {}
         if moved or not self._write_columns(records, positions):
-            markers: dict[str, int] = {}
-            changes = self._changes(records, markers, moved)
-            if not self._write_changes(records, changes, self._with_tables(positions) | markers, may_wait):
+            self._new_rows = {}
+            changes = self._changes(records, moved)
+            if not self._write_changes(
+                records, changes, self._with_tables(positions) | self._new_rows, may_wait
+            ):
                 return False
         self._moved_keys.on_written()
         return True
 
     def _with_tables(self, positions: Mapping[str, int]) -> dict[str, int]:
-        """Add the rows of `refills.py` to the positions of the current batch."""
+        """Add the rows of `refills.py` and `replayed_records.py` to the positions of the current batch."""
         written = [
             (place, self._targets[name].name) for place, name in self._destinations if name in self._targets
         ]
-        return {**positions, **refills.after_write(self._positions, positions, written)}
+        return {
+            **positions,
+            **refills.after_write(self._positions, positions, written),
+            **reached_rows(self._positions, positions),
+        }
 
     def _check_not_dropped(self, name: str) -> None:
         """Before a table is created, rewind if it has had records. Raise `ConnectionError` to read them again."""
-        if rewound := refills.rewound(self._positions, [self._names[name]]):
+        table = self._names[name]
+        rows = {**self._positions, **refills.assumed(self._positions, self._connector, table)}
+        if rewound := refills.rewound(rows, [table]):
             self._apply([], rewound)
             raise ConnectionError(f"table {name!r} was dropped, so its records will be written again")
-        stored = current_positions(self._positions)
-        for place in (place for place, table in self._destinations if table == name and place in stored):
-            if stored[place].offset and refills.refill_end(self._positions, place) is None:
-                message = (
-                    "it is missing, and is created without the records that the connector has already read"
-                )
-                pitfalls.warn("sink-table-incomplete", f"table {name!r}", message, count=0)
 
     def _check_columns(self, name: str, records: list[Record]) -> None:
-        def history() -> Iterator[RowEntry]:
-            for batch in chain([records], islice(self._written(), _HISTORY_BATCHES_MAX)):
-                yield from self._by_table(batch or []).get(name, ())
-
         target = self._targets.get(name)
         if target is not None and target.is_inferred:
             check_text_columns(
                 target.types.keys() - target.parsed, f"table {target.table.fullname!r}", records
             )
-        if target is not None and not pitfalls.is_ignored("sink-erases-column"):
-            self._erased_columns.check(target, map(entry_of, records), history)
+
+    def _nulls(self, name: str, target: Target, topic: str, present: Iterable[str]) -> Fields:
+        """Return the columns that a topic's records set to NULL by omitting them, given those of the batch."""
+        written = partial(self._written_entries, name)
+        rows = {**self._positions, **self._new_rows}
+        return dict.fromkeys(nulled_columns(target, topic, present, rows, written, self._new_rows))
 
     def _write_changes(
         self, records: list[Record], changes: list[Change], positions: Mapping[str, int], may_wait: bool
     ) -> bool:
+        advice = ""
         try:
             self._apply(changes, positions)
             return True
         except DependencyError:
             if may_wait:
                 return False
-            if all(map(is_captured, records)) and self._apply_unchecked(changes, positions):
-                return True
+            try:
+                if all(map(is_captured, records)) and self._apply_unchecked(changes, positions):
+                    return True
+            except ConnectorError as error:
+                if "session_replication_role" not in str(error):
+                    raise
+                advice = _GRANT
         except ValueError:
             pass
         self._database.close()  # the connection's cached table definitions may be stale
-        self._apply_or_reject(changes, positions)
+        try:
+            self._apply_or_reject(changes, positions)
+        except Refused as error:
+            if advice:
+                raise Refused(
+                    (record, ValueError(f"{why}. {advice}")) for record, why in error.refusals
+                ) from None
+            raise
         return True
 
     # -- records to changes ----------------------------------------------------------------------------------
 
-    def _changes(
-        self, records: list[Record], markers: dict[str, int], moved: dict[int, bool]
-    ) -> list[Change]:
-        """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits.
-
-        The marker of each table that the changes cause to be identified by fields is added to `markers`.
-        """
+    def _changes(self, records: list[Record], moved: set[int]) -> list[Change]:
+        """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits."""
         by_table = self._by_table(records)
         changes: list[Change] = []
         refused: list[Refusal] = []
@@ -459,10 +536,10 @@ class SqlSink(Sink):
                     identified.is_by_fields
                     and (marker := _marker(self._targets[name])) not in self._positions
                 ):
-                    markers[marker] = 0
+                    self._new_rows[marker] = 0
         if refused:
             raise Refused(refused)
-        if self.stops_at_misfits and not self._database.holds_nul:  # otherwise the error policy applies
+        if not self._database.holds_nul:
             changes = [without_nuls(change) if may_have_nul(change.record) else change for change in changes]
         if len(by_table) > 1:
             order = {id(record): index for index, record in enumerate(records)}
@@ -498,12 +575,12 @@ class SqlSink(Sink):
         if target is not None and target.has_columns_for(entries):
             self._targets[name] = target = self._definitions.typed(target, entries)
             with suppress(ConnectorError):
-                identified = self._identified(target, entries)
+                identified = self._identified(name, target, entries)
                 if not identified.refused:
                     return identified
         target = self._load(name, entries[0].record, [])  # the definition is unknown, or may have changed
         if target is not None and self._omits_fields(target):
-            self._omit_unknown_fields(target, entries)
+            _omit_unknown_fields(target, entries)
         if target is None or not target.has_columns_for(entries):
             errors = [(entry.record, self._definitions.invalid_name(entry, target)) for entry in entries]
             if refused := [(record, error) for record, error in errors if error is not None]:
@@ -514,12 +591,12 @@ class SqlSink(Sink):
         if target is None:
             return Identified([], [], False)
         self._targets[name] = target = self._definitions.typed(target, entries)
-        identified = self._identified(target, entries)
+        identified = self._identified(name, target, entries)
         if any(isinstance(error, ColumnTypeError) for _, error in identified.refused):
             widens_json = may_become_text((entry.record for entry in entries), self.stops_at_misfits)
             written = partial(self._written_entries, name)
             self._targets[name] = target = self._definitions.widened(target, entries, written, widens_json)
-            identified = self._identified(target, entries)
+            identified = self._identified(name, target, entries)
         by_record = {id(entry.record): entry for entry in entries}
         for index, (record, error) in enumerate(identified.refused):
             if isinstance(error, ColumnTypeError):
@@ -530,29 +607,25 @@ class SqlSink(Sink):
     def _omits_fields(self, target: Target) -> bool:
         return self.omits_unknown_fields and not self._definitions.may_evolve(target)
 
-    def _omit_unknown_fields(self, target: Target, entries: list[RowEntry]) -> None:
-        """Remove the fields that have no column from entries, and report those that have values."""
-        omitted: list[str] = []
-        for entry in entries:
-            if entry.fields:
-                fields = target.by_column(entry.fields)
-                entry.fields = {name: value for name, value in fields.items() if target.has_column(name)}
-                omitted += [name for name in fields if name not in entry.fields and fields[name] is not None]
-        remedy = "Add the columns, or set auto_evolve=True"
-        self._missing_columns.report(f"table {target.table.fullname!r}", omitted, remedy)
-
     def _written_entries(self, name: str) -> Iterator[RowEntry]:
         for records in self._written(positions=self._positions):
             yield from self._by_table(records or []).get(name, ())
 
-    def _identified(self, target: Target, entries: list[RowEntry]) -> Identified:
+    def _identified(self, name: str, target: Target, entries: list[RowEntry]) -> Identified:
         marker = _marker(target)
         offsets = self._offsets
         if marker not in self._positions and any(entry.fields is None for entry in entries):
             with self._database.transaction() as connection:  # another connector may have stored it
                 if connection.execute(offsets.select().where(offsets.c.place == marker)).first():
                     self._positions = {**self._positions, marker: 0}
-        return self._identity.changes(target, entries, marker in self._positions)
+        present: dict[str, set[str]] = defaultdict(set)
+        for entry in entries:
+            present[entry.record.topic].update(entry.fields or ())
+        nulls = {
+            topic: self._nulls(name, target, topic, target.by_column(dict.fromkeys(fields)))
+            for topic, fields in present.items()
+        }
+        return self._identity.changes(target, entries, marker in self._positions, nulls)
 
     def _load(
         self, name: str, record: Record, entries: list[RowEntry], is_default: bool = False
@@ -584,7 +657,11 @@ class SqlSink(Sink):
         if name not in self._names:
             source = NameSource.RECORD if table_of(record) else NameSource.TOPIC
             self._names[name] = resolve(
-                self._database, connection, name, NameSource.OPTION if self._table else source
+                self._database,
+                connection,
+                name,
+                NameSource.OPTION if self._table else source,
+                self._own_tables,
             )
         return self._names[name]
 
@@ -601,7 +678,8 @@ class SqlSink(Sink):
             return False
         name, *others = set(self._table_names(records))
         target = None if others else self._existing(name, records[0])
-        if target is None:
+        topics = {record.topic for record in records}
+        if target is None or (target.keys and len(topics) > 1):
             return False
         is_by_fields = _marker(target) in self._positions
         ignores_keys = self._identity.is_unkeyed(target) and (not target.keys or is_by_fields)
@@ -610,8 +688,10 @@ class SqlSink(Sink):
         if columns is None:
             return False
         self._check_columns(name, records)
+        nulls = self._nulls(name, target, records[0].topic, columns)
+        columns |= dict.fromkeys(nulls.keys() - columns.keys(), [None] * len(next(iter(columns.values()))))
         try:
-            with self._transaction(self._with_tables(positions), defers=False) as connection:
+            with self._transaction(self._with_tables(positions) | self._new_rows, defers=False) as connection:
                 RowWriter(self._database, connection).write_columns(target, columns)
         except ValueError:  # the database rejected a row
             return False
@@ -650,11 +730,6 @@ class SqlSink(Sink):
         try:
             self._apply(plain, positions, is_checked=False)
         except ValueError:
-            return False
-        except ConnectorError as error:
-            if "session_replication_role" not in str(error):
-                raise
-            pitfalls.warn("foreign-keys-need-grant", subject, problem, count=0)
             return False
         finally:
             self._database.restore_foreign_keys()
@@ -703,6 +778,18 @@ class SqlSink(Sink):
             if not moved or connection.execute(self._advance, moved).rowcount == len(moved):
                 return
         raise ConnectionError("another worker has written these records")
+
+
+def _omit_unknown_fields(target: Target, entries: list[RowEntry]) -> None:
+    """Remove the fields of log lines that have no column and need none."""
+    for entry in entries:
+        if entry.fields:
+            has_line = LINE in entry.fields and target.has_column(LINE)
+            entry.fields = {
+                name: value
+                for name, value in target.by_column(entry.fields).items()
+                if target.has_column(name) or not (has_line or name == FILE)
+            }
 
 
 def _marker(target: Target) -> str:

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.databases import column_values
 from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.databases import (
@@ -75,11 +74,9 @@ class Sqlite(Database):
         self.column_types["decimal"] = sa.Text()  # SQLite has no exact type
 
     def check_destination(self, url: str) -> None:
-        if self.engine.url.database == "":
+        is_in_memory = self.engine.url.query.get("mode") == "memory"
+        if is_in_memory or self.engine.url.database in (None, "", ":memory:", "file::memory:"):
             raise ConfigError(f"{url!r} names no file; allowed: sqlite:///FILE", option="url", value=url)
-        if self.engine.url.database in (None, ":memory:", "file::memory:"):
-            message = "this is an in-memory database, so its rows are lost when the sink stops"
-            pitfalls.warn("sink-in-memory", url, message, count=0)
 
     def _error_class(self, error: Exception, state: str, default: type[Exception]) -> type[Exception]:
         if str(error).startswith("UNIQUE constraint failed"):

@@ -1,71 +1,27 @@
-"""Compare a table with its records, to find the columns and rows that no record accounts for."""
+"""Compare a table with its records, to find the rows that they do or do not account for."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import Any, Final
 
-from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.entries import ORIGIN, RowEntry
+from streamlog.connectors.databases.entries import RowEntry
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import Target
-from streamlog.connectors.running.schema_headers import WINDOW
 from streamlog.errors import ConnectorError
 
 KEYS_MAX: Final = 200
 """The number of keys in one query."""
+_VALUES_MAX: Final = 900
+"""The same for keys of one column."""
 _UNCHECKABLE: Final = (ValueError, ConnectorError)
 """The errors for an invalid key or a missing privilege. If they matter, the write reports them."""
 
 Key = tuple[Any, ...]
-
-
-class ErasedColumns:
-    """Warn before upserts erase a column that has values, although no record has its field.
-
-    The whole column is checked before a table's first batch, and then the first rows of each batch.
-    """
-
-    def __init__(self, database: Database) -> None:
-        self._database = database
-        self._known: dict[TableName, set[str]] = {}
-        """The columns of each table that a record has had, or that have been reported."""
-
-    def check(
-        self, target: Target, entries: Iterable[RowEntry], history: Callable[[], Iterable[RowEntry]]
-    ) -> None:
-        """Check a batch. `history` returns its entries and the earlier ones, and is only called before a warning."""
-        is_first = target.name not in self._known
-        known = self._known.setdefault(target.name, {*ORIGIN, *(WINDOW if target.is_inferred else ())})
-        columns = target.converters.keys() - target.defaulted - target.computed
-        if (
-            columns <= known or not target.keys or target.constraints.triggers
-        ):  # a trigger may fill them again
-            return
-        upserts = list(islice((entry for entry in entries if entry.fields is not None), KEYS_MAX))
-        known.update(*(target.by_column(entry.fields) for entry in upserts))
-        keys = [key for entry in upserts if (key := row_key(target, entry))]
-        if not keys or (target.equality.casts and not is_first):
-            return
-        filled = set()
-        with suppress(*_UNCHECKABLE), self._database.transaction() as connection:
-            conditions = [] if is_first else [_has_key(target, keys)]
-            filled = {name for name in columns - known if target.has_values(connection, name, *conditions)}
-        for entry in history() if filled else ():
-            known.update(target.by_column(entry.fields or {}))
-            if filled <= known:
-                return
-        for name in sorted(filled - known):
-            message = "it has values, but the records lack this field, so each upsert sets it to NULL"
-            pitfalls.warn(
-                "sink-erases-column", f"column {name!r} of table {target.table.fullname!r}", message, count=0
-            )
-        known |= filled
 
 
 def row_key(target: Target, entry: RowEntry) -> Key | None:
@@ -85,6 +41,20 @@ def row_key(target: Target, entry: RowEntry) -> Key | None:
 def is_empty(connection: Any, table: TableName) -> bool:
     """Return whether a table has no rows."""
     return not connection.scalar(sa.select(1).select_from(sa.table(table.name, schema=table.schema)).limit(1))
+
+
+def first_stored(database: Database, target: Target, keys: Sequence[Key]) -> int | None:
+    """Return the index of a key that a row has, if any."""
+
+    def has_any(some: Sequence[Key]) -> bool:
+        return bool(connection.scalar(sa.select(1).where(_has_key(target, some)).limit(1)))
+
+    step = KEYS_MAX if len(target.keys) > 1 else _VALUES_MAX
+    with suppress(ValueError), database.transaction() as connection:  # the write rejects an invalid key
+        for start in range(0, len(keys), step):
+            if has_any(keys[start : start + step]):
+                return next(at for at in range(start, len(keys)) if has_any(keys[at : at + 1]))
+    return None
 
 
 def count_other_rows(database: Database, target: Target, keys: Sequence[Key]) -> int:

@@ -43,7 +43,7 @@ def table_columns(
         target: The table of all records.
         records: The batch.
         is_by_fields: Whether record keys cannot select the table's rows.
-        ignores_keys: Whether that has been reported, so that keys need not be compared with fields.
+        ignores_keys: Whether that is known, so that keys need not be compared with fields.
         optional: The fields to leave out if the table has no column for them.
     """
     has_plain_upserts = target.constraints.allows_upsert and not target.constraints.triggers
@@ -68,7 +68,7 @@ def table_columns(
     needed = {*target.keys, *target.required, *(target.generated & columns.keys())}
     if any(name not in columns or None in columns[name] for name in needed):
         return None
-    columns = {name: columns.get(name) or [None] * len(records) for name in target.written_columns(columns)}
+    columns = {name: columns[name] for name in target.written_columns(columns)}
     last_rows = {key: row for row, key in enumerate(target.equality.keys_in(columns))}
     if 0 < len(last_rows) < len(records):
         rows = sorted(last_rows.values())
@@ -90,7 +90,7 @@ def _of_values(
             name not in target.converters
             or name in ORIGIN
             or (name in target.untyped and column.count(None) < len(column))
-            or (name in target.defaulted and len(cells.rows_with(field)) < len(column))
+            or (name not in target.nullable and len(cells.rows_with(field)) < len(column))
         ):
             raise ValueError
         column = types.converted(column, partial(_typed, field, name in target.parsed))
@@ -119,7 +119,7 @@ def _of_keys(
             raise ValueError
     keys = [record.key for record in records]
     names = [target.event_key] if target.event_key else target.keys
-    if not names or None in keys:
+    if not names or None in keys or target.binary_key(records[0]):
         raise ValueError
     if len(names) == 1 and not _JSON.search(b"".join(keys)):
         [name], strings = names, list(map(bytes.decode, keys))

@@ -1,6 +1,6 @@
 """Create tables for entries, add columns for new fields, and widen columns for new values.
 
-A column is widened only if `auto_evolve` is set, with two exceptions for tables that the sink created, whose
+With `auto_evolve=False`, no column is widened, with two exceptions for tables that the sink created, whose
 types are a guess from the first batch: a float column becomes an exact one rather than lose digits, and the
 columns whose types came from a header follow later rows. A column that has only been null takes the type of its
 first values. A column that becomes text gets its earlier cells back; see `written_cells.py`.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from decimal import Decimal
+from difflib import get_close_matches
 from functools import partial
 from typing import Any
 
@@ -23,10 +24,9 @@ from streamlog.connectors.databases.sql_types import AnyValue, sa
 from streamlog.connectors.databases.table_checks import is_empty
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
-from streamlog.connectors.databases.text_columns import warn_of_lost_cells
 from streamlog.connectors.databases.written_cells import WrittenCells
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.connectors.running.schema_headers import WINDOW, key_schema, value_schema
+from streamlog.connectors.running.schema_headers import WINDOW, has_binary_key, key_schema, value_schema
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import TEXT, is_missing, types_of
 from streamlog.files.csv_inference import family_of
@@ -35,14 +35,10 @@ from streamlog.files.csv_inference import family_of
 class TableDefinitions:
     """Create and alter the tables of one sink."""
 
-    def __init__(self, database: Database, key: str | None, auto_evolve: bool) -> None:
+    def __init__(self, database: Database, key: str | None, auto_evolve: bool | None) -> None:
         self._database = database
         self._key = key
         self._auto_evolve = auto_evolve
-        self.evolves_own_tables = False
-        """Whether the tables that a sink has created evolve even without `auto_evolve`."""
-        self.untyped_decimals: set[str] = set()
-        """The decimal fields that arrive as strings."""
         self._failures: dict[str, str] = {}
         """For each column that the last call of `widened` could not widen, the database's error."""
 
@@ -63,8 +59,8 @@ class TableDefinitions:
             The table, or `None` if it does not exist and the entries need no columns.
 
         Raises:
-            ConnectorError: Columns are missing and `auto_evolve` is not set. The message contains the
-                statements that add them.
+            ConnectorError: Columns are missing and may not be added. The message contains the statements
+                that add them.
         """
         self._database.lock_definition(connection, name.name)
         if not sa.inspect(connection).has_table(name.name, name.schema):
@@ -72,7 +68,6 @@ class TableDefinitions:
             if not types:
                 return None  # only deletions, and nothing to delete
             self._create(connection, name, types, entries)
-            self._warn_of_decimals(name, types)
         target = read_target(self._database, connection, name, self._key, {})
         if target.has_columns_for(entries):
             return target
@@ -89,7 +84,6 @@ class TableDefinitions:
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
             )
-        self._warn_of_decimals(name, missing)
         self._database.begin(connection)
         for statement in statements:
             self._define(connection, partial(execute_raw, statement))
@@ -102,19 +96,9 @@ class TableDefinitions:
             _fill_defaults(connection, target, missing, entries)
         return target
 
-    def _warn_of_decimals(self, name: TableName, new_columns: dict[str, Any]) -> None:
-        for column in sorted(self.untyped_decimals):
-            if isinstance(new_columns.get(column), sa.String):
-                message = (
-                    "its decimals are stored as text, because a generic or attrs class gives no column types"
-                )
-                remedy = f"Use CAST({column} AS DECIMAL(18, 2)) in queries, or create the table with a decimal column"
-                subject = f"column {column!r} of {name.name}"
-                pitfalls.warn("numbers-ordered-as-text", subject, message, count=0, remedy=remedy)
-
     def may_evolve(self, target: Target) -> bool:
         """Return whether the sink may add columns to a table and widen them."""
-        return self._auto_evolve or (self.evolves_own_tables and target.is_inferred)
+        return target.is_inferred if self._auto_evolve is None else self._auto_evolve
 
     def invalid_name(self, entry: RowEntry, target: Target | None) -> ValueError | None:
         """Return an error if an entry needs a new column that the database would reject or rename."""
@@ -214,8 +198,6 @@ class TableDefinitions:
         if not self._retype(target, name, kind, cells):
             return False
         warn_of_text(name, target.table.fullname)
-        if cells.missing:
-            warn_of_lost_cells(name, target.table.fullname)
         return True
 
     def _reread(self, target: Target, overrides: dict[str, Any]) -> Target:
@@ -241,6 +223,8 @@ class TableDefinitions:
         keys = self._primary_key(entries) if self._key is None else split_key(self._key, types)
         keyed = [entry for entry in entries if entry.key is not None]
         key_columns = keys
+        if self._key is not None:
+            self._check_spelling(keys, entries)
         if self._key is None and any(entry.is_event for entry in keyed):
             keys = []
             key_columns = [self._key_column(keyed)]
@@ -251,6 +235,10 @@ class TableDefinitions:
         types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
         for key in key_columns:
             kinds = {entry.key_type(key) for entry in keyed if entry.key}
+            if key_columns in ([KEY], [ALTERNATE_KEY]) and any(
+                has_binary_key(entry.record) for entry in keyed
+            ):
+                kinds = {"binary"}
             kind = self._database.column_type(kinds.pop() if len(kinds) == 1 else "text")
             types = {key: types.pop(key, None) or kind, **types}
         parts = [
@@ -274,6 +262,20 @@ class TableDefinitions:
             ]
         table = self._database.new_table(name.name, *parts, schema=name.schema, comment=INFERRED)
         self._define(connection, table.create)
+
+    def _check_spelling(self, keys: list[str], entries: list[RowEntry]) -> None:
+        """Raise `ConnectorError` if a column of the `key` option is not a field, but resembles one."""
+        parts = (part for entry in entries for part in (entry.fields, entry.key) if isinstance(part, dict))
+        fields = {self._spelling(name) for part in parts for name in part}
+        wanted = set(map(self._spelling, keys))
+        for key in sorted(wanted - fields):
+            # A name such as `customer_id` for the record key is not a misspelling of `customer`.
+            others = [name for name in fields - wanted if abs(len(name) - len(key)) <= 1]
+            if near := get_close_matches(key, others, 1, 0.75):
+                raise ConnectorError(
+                    f"the key column {key!r} is not a field; did you mean {near[0]!r}? To give the record key that "
+                    "name, create the table yourself"
+                )
 
     def _spelling(self, name: str) -> str:
         """Return a string that is equal for names which cannot be separate columns."""

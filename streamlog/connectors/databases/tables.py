@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import Converter, json_text, to_text, with_precision
+from streamlog.connectors.databases.column_values import (
+    Converter,
+    json_text,
+    to_bytes,
+    to_text,
+    with_precision,
+)
 from streamlog.connectors.databases.databases import (
     UNTYPED_COLUMN,
     Constraints,
@@ -22,7 +29,8 @@ from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, F
 from streamlog.connectors.databases.key_equality import KeyEquality
 from streamlog.connectors.databases.sql_types import is_parsed_type, sa
 from streamlog.connectors.databases.table_names import TableName
-from streamlog.connectors.running.schema_headers import key_schema, value_schema
+from streamlog.connectors.running.schema_headers import key_schema, key_versions, value_schema
+from streamlog.record import Record
 
 INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
@@ -86,8 +94,8 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     identities: set[str]
     generated: set[str]
     """The columns for which null means that the database generates a value."""
-    defaulted: set[str]
-    """The columns that are left to the database if a row omits them. The others are set to NULL."""
+    nullable: set[str]
+    """The columns that a record can set to NULL by omitting their field. The others have a default, or forbid NULL."""
     required: set[str]
     """The columns without which a row cannot be inserted."""
     keys: list[str]
@@ -122,8 +130,7 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
     def written_columns(self, row: Fields) -> list[str]:
         """Return the columns that a statement for this row sets."""
-        names = (name for name in self.converters if name not in self.computed)
-        return [name for name in names if name in row or name not in self.defaulted]
+        return [name for name in self.converters if name in row and name not in self.computed]
 
     def converted(self, fields: Fields, cells: Fields | None = None) -> Fields:
         """Convert the fields that have a writable column or a key column.
@@ -175,6 +182,16 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         names = (ALTERNATE_KEY, KEY) if self.is_inferred and not self.keys else ()
         return next((name for name in names if name in self.types), None)
 
+    def binary_key(self, record: Record) -> Fields:
+        """Return the value of the column for a record's key, if the sink has created it for binary keys."""
+        name = self.event_key or (
+            self.keys[0] if self.is_inferred and self.keys in ([KEY], [ALTERNATE_KEY]) else ""
+        )
+        # A registered key that consists of bytes has versions, and is Base64 already.
+        if self.converters.get(name) is not to_bytes or record.key is None or key_versions(record):
+            return {}
+        return {name: b64encode(record.key).decode()}
+
     def _columns_of_key(self, entry: RowEntry) -> Fields:
         """Return the window or the event's key, for the columns that the sink has created for them."""
         fields: Fields = key_schema(entry.record).window(entry.record.key, entry.fields or ())
@@ -184,6 +201,7 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
                 raise ValueError(
                     f"the column {KEY!r} is for the record key; rename the field with transform="
                 )
+            fields |= self.binary_key(entry.record)
         return self.converted(fields)
 
 
@@ -245,7 +263,7 @@ def read_target(
         computed=computed,
         identities=identity_columns(table),
         generated=generated,
-        defaulted=not_null | with_default | (writable.keys() & {*keys, *table.primary_key.columns.keys()}),
+        nullable=writable.keys() - not_null - with_default - {*keys, *table.primary_key.columns.keys()},
         required=not_null - with_default - generated,
         keys=keys,
         computed_keys=computed_keys,

@@ -18,14 +18,9 @@ from streamlog.connectors.databases.tables import Target
 
 
 class WrittenCells:
-    """The original cells of one column. Call `find` before its type changes, and `restore` afterwards.
-
-    Attributes:
-        missing: The number of values for which the topic has no cell.
-    """
+    """The original cells of one column. Call `find` before its type changes, and `restore` afterwards."""
 
     def __init__(self, target: Target, name: str) -> None:
-        self.missing = 0
         self._target = target
         self._name = name
         self._identity = target.keys or [column for column, _ in target.origin]
@@ -48,7 +43,6 @@ class WrittenCells:
             if stored[key] == self._comparable(name, target.by_column(entry.fields).get(name)):
                 cell = target.by_column(entry.cells or entry.fields).get(name)
                 self._cells[key] = None if cell is None else to_text(cell)
-        self.missing = sum(value is not None and key not in self._cells for key, value in stored.items())
 
     def restore(self, connection: Any) -> None:
         """Update the rows whose text differs from their cell."""

@@ -2,6 +2,7 @@
 
 The offsets are stored alongside the file, so each record appears exactly once; see `output_file.py`. If the file
 is missing, all records are written again. If it was edited, new records are appended to the edited content.
+The file of a table is replaced when its rows change; see `running/table_export.py`.
 
 A record's value is parsed as JSON, or else treated as a string. In CSV its fields are the columns, which come
 from the file's header or, for a new file, from the first records. Strings that a spreadsheet would interpret
@@ -15,46 +16,45 @@ from __future__ import annotations
 import csv
 import os
 from collections.abc import Collection, Mapping
-from functools import cached_property
-from itertools import islice
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
+from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form, needs_keys
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
-from streamlog.connectors.files.mixed_spellings import MixedSpellings
+from streamlog.connectors.files.mixed_spellings import respelled
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.output_formats import (
     COMPRESSIONS,
     ENDINGS,
     UNSUPPORTED,
+    Layout,
     OutputFormat,
     endings_of,
 )
-from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
-from streamlog.connectors.running.missing_columns import MissingColumns
+from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.refusals import Refused
-from streamlog.connectors.running.schema_headers import key_schema, key_spellings, value_schema
-from streamlog.connectors.running.sink import Batches, Sink
+from streamlog.connectors.running.schema_headers import OPERATION, key_schema, value_schema
+from streamlog.connectors.running.sink import CurrentRows, Sink, Written
+from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
 from streamlog.files import FilePath, local_path, open_binary, open_text
-from streamlog.files.change_headers import is_change, warn_of_exported_history
 from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_numbers import LOSSLESS
 from streamlog.files.json_paths import fields_of
 from streamlog.files.source_tables import SourceTable
-from streamlog.files.typed_columns import examples, read_cells
+from streamlog.files.typed_columns import Cells, examples, read_cells
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
 
 _FLOATS: Final = msgspec.json.Decoder()
 
+_DELETIONS: Final = (b"delete", b"truncate")
 _SEPARATORS: Final = {"csv": (",", "\r\n"), "tsv": ("\t", "\n")}
 """The delimiter and the line ending of each format that has columns."""
 FORMATS: Final = ("jsonl", *_SEPARATORS, "text")
@@ -66,8 +66,9 @@ def file(
     *,
     escape_formulas: bool = True,
     include_keys: bool | None = None,
+    append: bool = False,
 ) -> FileSink | LakeSink:
-    """Create a sink that appends records to a file.
+    """Create a sink that appends events to a file, or keeps the current rows of a table in it.
 
     Args:
         path: The file to write. Objects in a bucket cannot be appended to, so a URL such as
@@ -77,11 +78,13 @@ def file(
             follows the extension: CSV for `.csv`, TSV for `.tsv`, text for `.log` and `.txt`, and JSON Lines otherwise.
         escape_formulas: Whether to prefix a CSV or TSV cell with `'` if a spreadsheet would evaluate it, such as
             `=1+1` or `@ann`. Turn it off for files that only programs read.
-        include_keys: Whether to write record keys, in the column or field `key`. By default, only CSV and TSV files
-            of a declared topic have them.
+        include_keys: Whether to write record keys, in the column or field `key`. By default, a new file
+            has them unless the values repeat them. A CSV or TSV file of a declared topic always does.
+        append: Whether to write the history of a table, with the column `_op`, instead of its current rows. The
+            file may then also keep the records of a topic that was deleted and created again.
 
     Raises:
-        ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension, or
+        ConfigError: `format` is unknown, or is omitted for an extension such as `.xlsx` or `.zip`, or
             `path` is a URL with another scheme, or keys are requested for a text file.
     """
     if not isinstance(escape_formulas, bool):
@@ -104,87 +107,96 @@ def file(
     if include_keys not in (None, True, False) or (include_keys and chosen == "text"):
         raise invalid_argument("include_keys", include_keys, "False, or True for CSV, TSV and JSON Lines")
     if ending in UNSUPPORTED and format is None:
-        message = f"the file sink cannot write {ending} files, so it writes JSON Lines"
-        remedy = "Use a name such as .jsonl, .csv or .csv.gz"
-        pitfalls.warn("output-format-differs", without_passwords(name), message, count=0, remedy=remedy)
+        raise ConfigError(
+            f"{without_passwords(name)}: the file sink cannot write {ending} files; use a name such as .jsonl, .csv "
+            "or .csv.gz, or pass format=",
+            option="path",
+        )
     named = OutputFormat(chosen, compression, escape_formulas, include_keys)
     # An output whose positions record no format was started without TSV and compression.
     plain = format or ("jsonl" if compression or chosen == "tsv" else chosen)
-    sink = (
-        BucketSink(name, named, plain, may_be_parquet=format is None)
-        if name.startswith(S3)
-        else FileSink(local_path(name, "path", PLACES), named, plain)
-    )
-    sink.has_named_format = format is not None
-    return sink
+    if name.startswith(S3):
+        return BucketSink(name, named, plain, format is not None, append)
+    return FileSink(local_path(name, "path", PLACES), named, plain, format is not None, append)
 
 
-def _warn_of_format(output: str, format: str) -> None:
-    message = f"it was started as plain {format}, so it keeps that format"
-    pitfalls.warn("output-format-differs", without_passwords(output), message, count=0)
+def _check_format(output: str, started: str, named: OutputFormat, has_named_format: bool) -> None:
+    """Raise `OutputChangedError` unless the user has named the format in which an earlier release began an output."""
+    if not has_named_format or started != named.name:
+        remedy = "use connectors.parquet" if started == "parquet" else f"pass format={started!r}"
+        raise OutputChangedError(
+            f"an earlier release began {without_passwords(output)} as plain {started}, which its name does not say. "
+            f"Export to a new name, or {remedy} to continue it"
+        )
 
 
 class BucketSink(LakeSink):
-    """A sink that writes each batch to a new object, in the format in which the directory was started."""
+    """A sink that writes each batch to a new object."""
 
-    omits_keys = True
-
-    def __init__(self, url: str, named: OutputFormat, plain: str, may_be_parquet: bool) -> None:
-        super().__init__(store_at(url), _WholeFiles(named))
+    def __init__(
+        self, url: str, named: OutputFormat, plain: str, has_named_format: bool, append: bool
+    ) -> None:
+        self._keyed_by_fields: set[str] = set()
+        super().__init__(store_at(url), _WholeFiles(named, self._keyed_by_fields), append=append)
         self._url, self._named, self._plain = url, named, named._replace(name=plain, compression="")
-        ending = os.path.splitext(url.partition("?")[0])[1]
-        self._may_be_parquet = may_be_parquet and ending not in ("", ".csv", ".jsonl")
-        self.include_keys = named.include_keys
+        self._has_named_format = has_named_format
 
-    def has_key_as_text(self, record: Record) -> bool:
-        return self.stores_keys_as_text or _has_keys(self._named, [record])
-
-    def loses_key(self, record: Record) -> bool:
-        return self.include_keys is None and self.reads is not None and not self.has_key_as_text(record)
+    def expect_key_fields(self, topic: str) -> None:
+        self._keyed_by_fields.add(topic)
 
     def positions(self) -> Mapping[str, int]:
-        positions, named = super().positions(), _WholeFiles(self._named)
-        started = [progress for progress in self._progress.values() if progress.suffix != named.suffix]
-        if self._may_be_parquet and any(progress.columns for progress in started):
-            self._use(ParquetFormat([], by_day=False))
-            positions = super().positions()  # the format merges the column types
-        else:
-            self._use(_WholeFiles(self._plain) if started else named)
-        if self._format.suffix != named.suffix:
-            _warn_of_format(self._url, self._format.suffix[1:])
+        positions, format = super().positions(), self._named
+        started = [at for at in self._progress.values() if at.suffix != f".{format.name}{format.compression}"]
+        if any(progress.columns for progress in started):
+            _check_format(self._url, "parquet", format, self._has_named_format)
+        if started and self._plain != format:
+            _check_format(self._url, self._plain.name, format, self._has_named_format)
+        self._use(_WholeFiles(self._plain if started else format, self._keyed_by_fields))
         return positions
 
 
 class _WholeFiles:
     """An adapter that lets `LakeSink` write each batch as a separate JSON Lines, CSV or text file."""
 
-    def __init__(self, format: OutputFormat) -> None:
+    def __init__(self, format: OutputFormat, keyed_by_fields: set[str]) -> None:
         self.suffix = f".{format.name}{format.compression}"
         self.reads = _reads(format)
         self._format = format
-        self._spellings = MixedSpellings()
+        self._keyed_by_fields = keyed_by_fields
 
-    def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
+    def encode(self, records: list[Record], columns: Mapping[str, str], layout: Layout) -> Encoded:
         # The columns come from these records, so none is rejected.
-        content = _encoded(self._format, records, "", True)
-        self._spellings.check(records)
+        content = _Encoder(self._format, layout, self._keyed_by_fields).encode(records)
         return {"": self._format.compress(content)}, {}
 
 
 class FileSink(Sink):
     """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
-    keeps_positions = only_appends = omits_keys = True
+    keeps_positions = only_appends = checks_topic_ids = True
     records_max = 10_000
     """The batch size. Each batch costs three fsync calls."""
 
-    def __init__(self, path: str, named: OutputFormat, plain: str) -> None:
+    def __init__(
+        self, path: str, named: OutputFormat, plain: str, has_named_format: bool, append: bool
+    ) -> None:
         self.reads = _reads(named)
         self._output = OutputFile(path, "" if (plain, "") == named[:2] else plain)
+        self.appends = self._output.keeps_history = append
+        self.row_counts = self._output.row_counts
         self._named = named
-        self._spellings = MixedSpellings()
-        self._missing_columns = MissingColumns()
-        self.include_keys = named.include_keys
+        self._has_named_format = has_named_format
+        self._keyed_by_fields: set[str] = set()
+        self._connector = ""
+
+    def prepare(self, connector: str, written: Written) -> None:
+        self._connector = connector
+        self._output.positions()
+        if self._format != self._named:
+            _check_format(self._output.path, self._format.name, self._named, self._has_named_format)
+
+    def expect_key_fields(self, topic: str) -> None:
+        self._keyed_by_fields.add(topic)
 
     def column_kinds(self, record: Record) -> Mapping[str, str]:
         if self._format.name not in _SEPARATORS or not os.path.exists(self._output.path):
@@ -195,34 +207,16 @@ class FileSink(Sink):
         header = self.column_kinds(example)
         return [column.name for column in table.added if not header or column.name.lower() in header]
 
-    def has_key_as_text(self, record: Record) -> bool:
-        return _has_keys(self._format, [record]) and not self._lacks_key_column
-
-    def loses_key(self, record: Record) -> bool:
-        return self.include_keys is None and self.reads is not None and not self.has_key_as_text(record)
-
-    @cached_property
-    def _lacks_key_column(self) -> bool:
-        """Whether the file was started with a header that has no column for keys."""
-        return self._format.name in _SEPARATORS and {KEY, ALTERNATE_KEY}.isdisjoint(
-            _header(self._format, self._output.path)
-        )
-
     @property
     def _format(self) -> OutputFormat:
         plain = self._output.plain_format
         return self._named._replace(name=plain, compression="") if plain else self._named
 
     def positions(self) -> Mapping[str, int]:
-        positions = self._output.positions()
-        self.reads = _reads(self._format)
-        if self._format != self._named:
-            _warn_of_format(self._output.path, self._format.name)
-        return positions
+        return self._output.positions()
 
-    def check_written_records(self, connector: str, batches: Batches) -> None:
-        for records in islice(batches, 1):  # the start of the file, which an earlier run wrote
-            self._spellings.check(records or [])
+    def has_rows(self, places: list[str]) -> bool:
+        return os.path.exists(self._output.path) and os.path.getsize(self._output.path) > 0
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Append records, then store the offsets.
@@ -231,15 +225,51 @@ class FileSink(Sink):
             Refused: Some records were rejected. No records have been written.
             OutputChangedError: Appending would corrupt the file or duplicate records.
         """
-        path = self._output.path
         with self._output.locked() as file:
             start = self._output.recover(file)
-            _check_encoding(path, COMPRESSIONS.get(self._format.compression))
-            missing = self._missing_columns if self.omits_unknown_fields else None
-            content = _encoded(self._format, records, path, start == 0, missing)
+            _check_encoding(self._output.path, COMPRESSIONS.get(self._format.compression))
+            content = self._encoder(is_new=start == 0).encode(records)
             self._output.append(file, start, content, positions, self._format)
-        warn_of_exported_history(records)
-        self._spellings.check(records)
+
+    def _encoder(self, is_new: bool) -> _Encoder:
+        encoder = _Encoder(self._format, self._output.layout, self._keyed_by_fields)
+        encoder.path = self._output.path
+        encoder.are_logs = self.omits_unknown_fields
+        encoder.header = (
+            [] if is_new or self._format.name not in _SEPARATORS else _header(self._format, encoder.path)
+        )
+        return encoder
+
+    def obstacle_to_replacing(self, topic: str) -> str | None:
+        with self._output.locked() as file:
+            self._output.recover(file)
+            positions = current_positions(self._output.stored_positions()).values()
+            if any(
+                not at.place.startswith(f"{self._connector} ") or at.partition.topic != topic
+                for at in positions
+            ):
+                return f"{self._output.path} also has the records of another topic or connector"
+            return self._output.obstacle_to_replacing(file)
+
+    def replace(self, rows: CurrentRows, positions: Mapping[str, int]) -> None:
+        def write(draft: BinaryIO) -> None:
+            """Write the rows, and again if some of them add columns. No column is ever dropped."""
+            header = None
+            while header != encoder.header:
+                header = list(encoder.header)
+                draft.seek(0)
+                draft.truncate()
+                draft.write(self._format.compress(encoder.header_line()))
+                for _, tp, end in current:
+                    for records in rows.rows(tp, 0, end):
+                        draft.write(self._format.compress(encoder.encode(records)))
+
+        with self._output.locked() as file:
+            encoder = self._encoder(is_new=not self._output.recover(file))
+            encoder.adds_columns = True
+            positions = {**self._output.stored_positions(), **positions}
+            current = rows.start(positions)
+            self._output.replace(file, write, positions)
 
 
 def _reads(format: OutputFormat) -> str | None:
@@ -266,35 +296,145 @@ def value_of(record: Record) -> Any:
     try:
         return LOSSLESS.decode(record.value)
     except msgspec.DecodeError:
-        return record.value.decode("utf-8", "replace")
+        return record.value.decode("utf-8", "backslashreplace")
 
 
-def _encoded(
-    format: OutputFormat,
-    records: list[Record],
-    path: str,
-    is_new: bool,
-    missing: MissingColumns | None = None,
-) -> bytes:
-    """Return the bytes to append to a file, before their compression.
+class _Encoder:
+    """Converts records to the bytes of a file, before their compression. It records its choices in the layout."""
 
-    A field that a CSV file has no column for is reported to `missing`. Without that, it raises `Refused`.
-    """
-    if format.name in _SEPARATORS:
-        return _csv_rows(format, records, path, is_new, missing).encode()
-    if format.name == "text":
-        return b"".join((record.value or b"") + b"\n" for record in records)
-    if format.include_keys:
-        return b"".join(_keyed_line(record) + b"\n" for record in records)
-    return b"".join(_json_line(record.value) + b"\n" for record in records)
+    path = ""
+    are_logs = False
+    """Whether to leave out fields as in `missing_columns.py`."""
+    adds_columns = False
+    """Whether a new field extends `header`. Otherwise its record is rejected."""
+
+    def __init__(self, format: OutputFormat, layout: Layout, keyed_by_fields: set[str]) -> None:
+        self._format = format
+        self._layout = layout
+        self._keyed_by_fields = keyed_by_fields
+        self.header: list[str] = []
+        """The columns of a CSV file that has been started."""
+
+    def encode(self, records: list[Record]) -> bytes:
+        """Return the bytes to append. Raise `Refused` for the records with a field that has no column."""
+        if self._format.name == "text":
+            return b"".join((record.value or b"") + b"\n" for record in records)
+        records = respelled(records, self._layout.spellings)
+        if self._format.name in _SEPARATORS:
+            return self._csv_rows(records).encode()
+        if self._has_keys(records):
+            return b"".join(self._keyed_line(record) + b"\n" for record in records)
+        return b"".join(_json_line(record.value) + b"\n" for record in records)
+
+    def header_line(self) -> bytes:
+        """Return the first line of a CSV file."""
+        delimiter, end = _SEPARATORS.get(self._format.name, ("", ""))
+        return csv_rows([[title] for title in self.header], end, delimiter, False).encode()
+
+    def _has_keys(self, records: list[Record]) -> bool:
+        """Return whether to write keys. If so, choose their form."""
+        form = self._layout.keys
+        has_keys = self._format.include_keys
+        if has_keys is None:
+            is_declared = any(key_schema(record).is_declared for record in examples(records))
+            # A deletion has no value that could repeat its key.
+            is_history = any(
+                _is_marked(record) and (record.key or b"{")[:1] != b"{" for record in records[:1]
+            )
+            has_keys = (
+                form in (TEXT, BASE64)
+                or (not form and KEY in self.header and needs_keys(records, self._keyed_by_fields))
+                or (is_declared and self._format.name in _SEPARATORS)
+                or (
+                    form == UNDECIDED
+                    and ((is_history and not self.header) or needs_keys(records, self._keyed_by_fields))
+                )
+            )
+        if has_keys and form == UNDECIDED:
+            self._layout.keys = key_form(records)
+        return has_keys and bool(records)
+
+    def _key_column(self, records: list[Record], fields: Collection[str]) -> dict[str, list[Any]]:
+        keys = [key_cell(record, self._layout.keys) for record in records]
+        return {ALTERNATE_KEY if KEY in fields else KEY: keys}
+
+    def _keyed_line(self, record: Record) -> bytes:
+        """Return a JSON object of a record's key and fields. Any other value goes in the field `value`."""
+        line = _json_line(record.value).strip()
+        fields = fields_of(line) if line.startswith(b"{") else {"value": msgspec.Raw(line)}
+        [(name, [key])] = self._key_column([record], fields).items()
+        return ENCODER.encode({name: converter(key_schema(record).types.get("", "string"))(key), **fields})
+
+    def _csv_rows(self, records: list[Record]) -> str:
+        format, header = self._format, self.header
+        omitted = (
+            {OPERATION} if header and OPERATION not in header and any(map(_is_marked, records)) else set()
+        )
+        if omitted:  # the file was not started as a history, so it cannot show a deletion
+            records = [record for record in records if dict(record.headers).get(OPERATION) not in _DELETIONS]
+        rows = (value if isinstance(value, dict) else {"value": value} for value in map(value_of, records))
+        cells = read_cells([record.value for record in records], LOSSLESS, rows)
+        described = [
+            name for schema in map(value_schema, examples(records)) if schema for name in schema.described
+        ]
+        keys = self._key_column(records, {*described, *cells.columns}) if self._has_keys(records) else {}
+        names = (name for name in (*keys, *described, *cells.columns) if name not in omitted)
+        fields = {csv_cell(name, format.escape_formulas): name for name in names}
+        if self.adds_columns:
+            header += [title for title in fields if title not in header]
+        elif header:
+            self._check_columns(records, cells, fields, keys)
+        by_name, columns = keys | cells.columns, []
+        for title in header or fields:
+            column = by_name.get(fields.get(title, title)) or [None] * len(records)
+            if not {dict, list}.isdisjoint(map(type, column)):
+                column = [
+                    ENCODER.encode(cell).decode() if isinstance(cell, (dict, list)) else cell
+                    for cell in column
+                ]
+            columns.append(column if header else [title, *column])
+        delimiter, end = _SEPARATORS[format.name]
+        return csv_rows(columns, end, delimiter, format.escape_formulas)
+
+    def _check_columns(
+        self, records: list[Record], cells: Cells, fields: dict[str, str], keys: Collection[str]
+    ) -> None:
+        """Raise an error unless the file has a column for the keys and for each field, which are given by title."""
+        path, header = self.path, self.header
+        if (
+            keys
+            and set(keys).isdisjoint(header)
+            and (self._format.include_keys or self._layout.keys in (TEXT, BASE64))
+        ):
+            raise OutputChangedError(
+                f"{path} has no column for keys; delete it to write all records again with their keys, or pass "
+                "--no-include-keys (include_keys=False)"
+            )
+        lines = set(cells.rows_with(LINE) if self.are_logs and LINE in header else ())
+        unknown = {
+            row: title
+            for title in reversed(fields)
+            if title not in header
+            for row in cells.rows_with(fields[title])
+            if not (
+                self.are_logs and (title == FILE or row in lines or cells.columns[fields[title]][row] is None)
+            )
+        }
+        if unknown:
+            advice = "To continue with the new column, rename the file and create an empty one in its place"
+            titles = ", ".join(header)
+            raise Refused(
+                (
+                    records[row],
+                    ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"),
+                )
+                for row in sorted(unknown)
+            )
 
 
-def _keyed_line(record: Record) -> bytes:
-    """Return a JSON object of a record's key and fields. Any other value goes in the field `value`."""
-    line = _json_line(record.value).strip()
-    fields = fields_of(line) if line.startswith(b"{") else {"value": msgspec.Raw(line)}
-    [(name, [key])] = _key_column([record], set(fields)).items()
-    return ENCODER.encode({name: converter(key_schema(record).types.get("", "string"))(key), **fields})
+def _is_marked(record: Record) -> bool:
+    """Return whether a record belongs to the history of a table."""
+    return bool(record.headers) and record.headers[-1][0] == OPERATION
 
 
 def _json_line(value: bytes | None) -> bytes:
@@ -304,68 +444,10 @@ def _json_line(value: bytes | None) -> bytes:
     try:
         decoded = (LOSSLESS if is_multiline else _FLOATS).decode(value)
     except msgspec.DecodeError:
-        return msgspec.json.encode(value.decode("utf-8", "replace"))
+        return msgspec.json.encode(value.decode("utf-8", "backslashreplace"))
     return ENCODER.encode(decoded) if is_multiline else value
 
 
 def _header(format: OutputFormat, path: str) -> list[str]:
     with open_text(path, errors="replace", newline="") as file:
         return next(filter(None, csv.reader(file, delimiter=_SEPARATORS[format.name][0])), [])
-
-
-def _csv_rows(
-    format: OutputFormat, records: list[Record], path: str, is_new: bool, missing: MissingColumns | None
-) -> str:
-    (delimiter, end), header = _SEPARATORS[format.name], [] if is_new else _header(format, path)
-    # The deletion of a database row has no cells. The sink warns that the file keeps the row.
-    records = [record for record in records if record.value is not None or not is_change(record.headers)]
-    rows = (value if isinstance(value, dict) else {"value": value} for value in map(value_of, records))
-    cells = read_cells([record.value for record in records], LOSSLESS, rows)
-    described = [
-        name for schema in map(value_schema, examples(records)) if schema for name in schema.described
-    ]
-    keys = _key_column(records, {*described, *cells.columns}) if _has_keys(format, records) else {}
-    if format.include_keys and records and header and keys.keys().isdisjoint(header):
-        raise OutputChangedError(
-            f"{path} has no column for keys; delete it to write all records again with their keys"
-        )
-    fields = {csv_cell(name, format.escape_formulas): name for name in (*keys, *described, *cells.columns)}
-    unknown = {
-        row: title
-        for title in reversed(fields)
-        if header and title not in header
-        for row in cells.rows_with(fields[title])
-    }
-    advice = "To continue with the new column, rename the file and create an empty one in its place"
-    if unknown and missing is not None:
-        names = [name for title, name in fields.items() if title not in header and name in cells.columns]
-        missing.report(
-            path, (name for name in names if cells.columns[name].count(None) < len(records)), advice
-        )
-    elif unknown:
-        titles = ", ".join(header)
-        raise Refused(
-            (records[row], ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"))
-            for row in sorted(unknown)
-        )
-    by_name, columns = keys | cells.columns, []
-    for title in header or fields:
-        column = by_name.get(fields.get(title, title)) or [None] * len(records)
-        if not {dict, list}.isdisjoint(map(type, column)):
-            column = [
-                ENCODER.encode(cell).decode() if isinstance(cell, (dict, list)) else cell for cell in column
-            ]
-        columns.append(column if header else [title, *column])
-    return csv_rows(columns, end, delimiter, format.escape_formulas)
-
-
-def _has_keys(format: OutputFormat, records: list[Record]) -> bool:
-    """Return whether to write keys. A declared topic has them by default, since its class need not repeat them."""
-    if format.include_keys is not None:
-        return format.include_keys and bool(records)
-    return format.name in _SEPARATORS and any(key_schema(record).is_declared for record in examples(records))
-
-
-def _key_column(records: list[Record], fields: set[str]) -> dict[str, list[Any]]:
-    keys = [None if record.key is None else key_spellings(record)[0] for record in records]
-    return {ALTERNATE_KEY if KEY in fields else KEY: keys}

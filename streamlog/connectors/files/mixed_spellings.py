@@ -1,55 +1,46 @@
-"""Warn when an export mixes CSV cells whose spellings contradict each other.
+"""Give each number and date column of an export one spelling, that of its first cells.
 
 An imported cell keeps its text, and a record header says how to read it. An exported file has only the text, so
-`1.250` from a German file and from a British one look alike.
+`1.250` from a German file and from a British one would look alike.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
-from itertools import groupby, islice
+from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.files.column_types import NUMBERS, types_of
+from streamlog.files.json_paths import fields_of
 from streamlog.record import Record
 
-SAMPLE_RECORDS: Final = 20
-"""The number of records that are examined in each run of records with equal headers."""
 _CONFLICTS: Final = {".": ",", ",": ".", "dmy": "mdy", "mdy": "dmy"}
+_OTHER_MARKS: Final = str.maketrans(".,", ",.")
+_DAY_AND_MONTH: Final = re.compile(r"^(\s*)(\d\d?)([./-])(\d\d?)(?=\3\d)")
 
 
-class MixedSpellings:
-    """The spellings that one sink has seen."""
-
-    def __init__(self) -> None:
-        self._examples: dict[tuple[str, str], str] = {}
-        """A cell for each column and spelling."""
-
-    def check(self, records: list[Record]) -> None:
-        """Compare the spellings of a batch with each other, and with those of earlier batches."""
-        for headers, run in groupby(records, attrgetter("headers")):
-            types = types_of(headers)
-            if types is None or types.is_native:
+def respelled(records: list[Record], spellings: dict[str, str]) -> list[Record]:
+    """Convert cells to the decimal mark or date order that `spellings` has for their column, and add new columns."""
+    results: list[Record] = []
+    for headers, group in groupby(records, attrgetter("headers")):
+        run = list(group)
+        types = types_of(headers)
+        for column, spec in types.specs.items() if types and not types.is_native else ():
+            own = _spelling_of(spec)
+            if own not in _CONFLICTS:
                 continue
-            sample = list(islice(run, SAMPLE_RECORDS))
-            for column, spec in types.specs.items():
-                spelling = _spelling_of(spec)
-                if spelling in _CONFLICTS and (column, spelling) not in self._examples:
-                    self._add(column, spelling, sample)
-
-    def _add(self, column: str, spelling: str, sample: list[Record]) -> None:
-        cell = next(filter(None, (_cell_with_separator(record, column) for record in sample)), None)
-        if cell is None:
-            return
-        self._examples[column, spelling] = cell
-        if other := self._examples.get((column, _CONFLICTS[spelling])):
-            difference = "decimal marks" if spelling in ".," else "orders of day and month"
-            message = f"column {column!r} has different {difference}, as in {other!r:.40} and {cell!r:.40}"
-            pitfalls.warn("export-mixes-spellings", f"topic {sample[0].topic!r}", message, count=0)
+            if column not in spellings and any(
+                _converted(record, column, own) is not record for record in run
+            ):
+                spellings[column] = own
+            if spellings.get(column) == _CONFLICTS[own]:
+                run = [_converted(record, column, own) for record in run]
+        results += run
+    return results
 
 
 def _spelling_of(spec: str) -> str:
@@ -57,10 +48,16 @@ def _spelling_of(spec: str) -> str:
     return "." if kind in NUMBERS and spelling != "," and spec != "integer" else spelling
 
 
-def _cell_with_separator(record: Record, column: str) -> str | None:
-    """Return a record's cell, unless it reads the same in every spelling, as `5` does."""
-    with suppress(msgspec.DecodeError):
-        cell = msgspec.json.decode(record.value or b"", type=dict).get(column)
-        if isinstance(cell, str) and any(separator in cell.strip("-") for separator in ".,/-"):
-            return cell
-    return None
+def _converted(record: Record, column: str, spelling: str) -> Record:
+    """Return a record with a cell in the opposite spelling, or itself if that has no separator, as `5` does."""
+    with suppress(msgspec.DecodeError, KeyError):
+        fields = fields_of(record.value or b"")
+        cell = msgspec.json.decode(fields[column], type=str)
+        if spelling in ".," and (other := cell.translate(_OTHER_MARKS)) == cell:
+            return record
+        if spelling not in ".,":
+            other, count = _DAY_AND_MONTH.subn(r"\1\4\3\2", cell)
+            if not count:
+                return record
+        return msgspec.structs.replace(record, value=msgspec.json.encode({**fields, column: other}))
+    return record

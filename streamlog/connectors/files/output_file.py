@@ -3,8 +3,10 @@
     report.jsonl                      the records
     report.jsonl.position             {"size": 4711, "positions": {...}, "end": "9f2c...", ...}     the last commit
     report.jsonl.position.pending     the size of the file and the bytes that are being appended to it
+    report.jsonl.position.next        the commit for a new file, which applies once .report.jsonl.new is renamed
 
     write the pending file --> append --> replace the position file --> delete the pending file
+    write the new file --> write the next commit --> rename the file --> rename the commit
 
 Invariant: bytes are truncated only if they are a prefix of the pending write, or of the data that is about to
 replace them. Anything else was put there by someone else, and new records are appended after it. If an
@@ -14,7 +16,9 @@ interrupted write cannot be separated from such changes, `OutputChangedError` is
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+import shutil
+import zlib
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from typing import Any, BinaryIO, Final
@@ -22,13 +26,17 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.connectors.files.output_formats import OutputFormat
+from streamlog.connectors.files.exported_keys import UNDECIDED
+from streamlog.connectors.files.output_formats import Layout, OutputFormat
+from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.files import open_binary
 from streamlog.runtime import platform
 
 POSITION: Final = ".position"
 PENDING: Final = f"{POSITION}.pending"
+NEXT: Final = f"{POSITION}.next"
 END_BYTES: Final = 256
+_CHUNK_BYTES: Final = 1 << 20
 
 
 class OutputChangedError(RuntimeError):
@@ -47,6 +55,10 @@ class Commit(msgspec.Struct, frozen=True):
     is_open: bool = False
     """Whether the data after `size` may be an interrupted write that has no pending file."""
     version: int = 1
+    checksum: int | None = None
+    """The CRC-32 of all that the sink has written, or None if it has not created the file or must keep it."""
+    row_counts: dict[str, int] = {}
+    layout: Layout = msgspec.field(default_factory=Layout)
 
 
 class OutputFile:
@@ -58,31 +70,48 @@ class OutputFile:
         self._old_format = old_format
         self.plain_format = ""
         """The value of `Commit.plain_format`, as of the last call of `positions` or `recover`."""
+        self.layout = Layout()
+        """The layout as of the last call of `recover`. The next commit stores it."""
+        self.row_counts: dict[str, int] = {}
+        """The values of `Sink.row_counts`. A commit stores those of its positions."""
+        self.keeps_history = False
+        self._checksum: int | None = None
 
     def positions(self) -> dict[str, int]:
         """Return the committed positions. They are discarded if the file was deleted."""
         commit = self._read_commit()
         if commit is not None and not os.path.exists(self.path):
-            self._delete(PENDING)
-            self._delete(POSITION)
+            for suffix in (PENDING, NEXT, POSITION):
+                self._delete(suffix)
             commit = None
+        self.row_counts.clear()
+        self.row_counts.update({} if commit is None else commit.row_counts)
         self.plain_format = commit.plain_format if commit and os.path.getsize(self.path) else ""
         return {} if commit is None else commit.positions
 
     @contextmanager
     def locked(self) -> Iterator[BinaryIO]:
         """Open or create the file, and exclude other sinks that write to it."""
-        with open(self.path, "a+b") as file:
-            with suppress(OSError):  # not every file system has locks
-                platform.flock(file.fileno(), platform.LOCK_EX)
-            yield file
+        while True:
+            with open(self.path, "a+b") as file:
+                _lock(file)
+                if os.path.samestat(os.fstat(file.fileno()), os.stat(self.path)):  # it may have been replaced
+                    yield file
+                    return
 
     def recover(self, file: BinaryIO) -> int:
         """Undo an interrupted write. Return the size of the content that is known to be complete."""
+        if self._is_replaced():
+            platform.replace(self.path + NEXT, self.path + POSITION)
+        self._delete(NEXT)
         commit = self._read_commit()
         size = _size(file) if commit is None else self._undo_pending(file, commit)
         self._delete(PENDING)
         self.plain_format = commit.plain_format if commit and size else ""
+        self.layout = Layout(UNDECIDED) if not size else commit.layout.copy() if commit else Layout()
+        self._checksum = (
+            None if self.keeps_history else 0 if not size else commit.checksum if commit else None
+        )
         if commit is None or not (commit.size or commit.is_open) or not _is_intact(file, commit):
             return size
         return min(size, commit.size)
@@ -99,7 +128,8 @@ class OutputFile:
         if size > start and content.startswith(extra):  # an earlier attempt has written this much already
             end = start + len(content)
             if end <= size:
-                self._commit(file, end, {**stored, **positions}, is_open and end < size)
+                self._extend(content)
+                self._commit(file, end, positions, is_open and end < size)
                 return
             size = file.truncate(start)
         elif size > start and is_open:
@@ -107,7 +137,12 @@ class OutputFile:
         if commit is not None and size and (size != commit.size or not _is_intact(file, commit)):
             subject = f"{self.path} was changed by another program"
             pitfalls.warn("output-file-changed", subject, "new records are appended after its current end")
-        is_changed = commit != Commit(size, stored, _digest(file, size), self.plain_format)
+        is_changed = (
+            commit is None
+            or is_open
+            or (commit.size, commit.plain_format) != (size, self.plain_format)
+            or not _is_intact(file, commit)
+        )
         if format.compression:
             lacks_newline = (is_changed or not stored) and _last_decompressed_byte(self.path) not in b"\n"
         else:
@@ -115,13 +150,65 @@ class OutputFile:
         if lacks_newline:
             content = format.compress(b"\n") + content
         if is_changed:
-            self._commit(file, size, stored)
+            self._commit(file, size, {})
         _write_durably(self.path + PENDING, b"%d\n%b" % (size, content))
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
-        self._commit(file, size + len(content), {**stored, **positions})
+        self._extend(content)
+        self._commit(file, size + len(content), positions)
         self._delete(PENDING)
+
+    def _extend(self, content: bytes) -> None:
+        self._checksum = None if self._checksum is None else zlib.crc32(content, self._checksum)
+
+    def obstacle_to_replacing(self, file: BinaryIO) -> str | None:
+        """Return why the file is not the sink's to replace, if so. Call `recover` first."""
+        if self._checksum is None:
+            return f"{self.path} was started by an earlier release, by another program or with --append"
+        return None if _checksum(file) == self._checksum else f"another program has changed {self.path}"
+
+    def stored_positions(self) -> dict[str, int]:
+        """Return the committed positions."""
+        commit = self._read_commit()
+        return {} if commit is None else commit.positions
+
+    def replace(
+        self, file: BinaryIO, write: Callable[[BinaryIO], None], positions: Mapping[str, int]
+    ) -> None:
+        """Replace the file with what a function writes, and commit `positions`."""
+        path = os.path.realpath(self.path)
+        with open(self._draft, "w+b") as draft:
+            try:
+                _lock(draft)
+                shutil.copymode(path, self._draft)
+                write(draft)
+                draft.flush()
+                os.fsync(draft.fileno())
+                if obstacle := self.obstacle_to_replacing(file):
+                    raise ConnectionError(obstacle)  # the retry reports it with advice
+            except BaseException:
+                draft.close()
+                os.unlink(self._draft)
+                raise
+            self._checksum = _checksum(draft)
+            platform.sync_directory(os.path.dirname(path))  # without the draft, the next commit would apply
+            _write_durably(self.path + NEXT, msgspec.json.encode(self._next(draft, _size(draft), positions)))
+            platform.sync_directory(os.path.dirname(os.path.abspath(self.path)))
+            if platform.IS_WINDOWS:  # it cannot rename open files
+                file.close()
+                draft.close()
+            platform.replace(self._draft, path)
+            platform.replace(self.path + NEXT, self.path + POSITION)
+
+    @property
+    def _draft(self) -> str:
+        folder, name = os.path.split(os.path.realpath(self.path))
+        return os.path.join(folder, f".{name}.new")
+
+    def _is_replaced(self) -> bool:
+        """Return whether the file has been replaced, but not yet its commit."""
+        return os.path.exists(self.path + NEXT) and not os.path.exists(self._draft)
 
     def _undo_pending(self, file: BinaryIO, commit: Commit) -> int:
         """Truncate the part of the pending write that reached the file, and return the file size."""
@@ -155,7 +242,7 @@ class OutputFile:
 
     def _read_commit(self) -> Commit | None:
         try:
-            with open(self.path + POSITION, "rb") as file:
+            with open(self.path + (NEXT if self._is_replaced() else POSITION), "rb") as file:
                 fields = msgspec.json.decode(file.read(), type=dict[str, Any])
             return msgspec.convert(fields, Commit) if "version" in fields else self._upgraded(fields)
         except FileNotFoundError:
@@ -182,16 +269,42 @@ class OutputFile:
                 commit, end=_digest(file, commit.size), is_open=_size(file) > commit.size
             )
 
-    def _commit(self, file: BinaryIO, size: int, positions: dict[str, int], is_open: bool = False) -> None:
+    def _commit(self, file: BinaryIO, size: int, positions: Mapping[str, int], is_open: bool = False) -> None:
         """Replace the position file."""
         draft = f"{self.path}{POSITION}.new"
-        commit = Commit(size, positions, _digest(file, size), self.plain_format, is_open)
-        _write_durably(draft, msgspec.json.encode(commit))
+        _write_durably(draft, msgspec.json.encode(self._next(file, size, positions, is_open)))
         platform.replace(draft, self.path + POSITION)
+
+    def _next(self, file: BinaryIO, size: int, positions: Mapping[str, int], is_open: bool = False) -> Commit:
+        """Return the commit that changes some positions. Other workers may own the rest."""
+        last = self._read_commit() or Commit(0, {}, "")
+        places = current_positions(positions).keys() & self.row_counts.keys()
+        return Commit(
+            size,
+            {**last.positions, **positions},
+            _digest(file, size),
+            self.plain_format,
+            is_open,
+            checksum=self._checksum,
+            row_counts=last.row_counts | {place: self.row_counts[place] for place in places},
+            layout=self.layout,
+        )
 
     def _delete(self, suffix: str) -> None:
         with suppress(FileNotFoundError):
             os.unlink(self.path + suffix)
+
+
+def _lock(file: BinaryIO) -> None:
+    with suppress(OSError):  # not every file system has locks
+        platform.flock(file.fileno(), platform.LOCK_EX)
+
+
+def _checksum(file: BinaryIO) -> int:
+    checksum = 0
+    for offset in range(0, _size(file), _CHUNK_BYTES):
+        checksum = zlib.crc32(_read(file, offset, _CHUNK_BYTES), checksum)
+    return checksum
 
 
 def _is_intact(file: BinaryIO, commit: Commit) -> bool:
@@ -211,7 +324,7 @@ def _last_decompressed_byte(path: str) -> bytes:
     """Read a whole file. Raise `DamagedFileError` if it is truncated, which would hide whatever is appended."""
     last = b""
     with open_binary(path) as file:
-        while chunk := file.read(1 << 20):
+        while chunk := file.read(_CHUNK_BYTES):
             last = chunk[-1:]
     return last
 

@@ -6,6 +6,8 @@ import os
 from importlib import import_module
 from typing import Final, NamedTuple
 
+import msgspec
+
 ENDINGS: Final = {".csv": "csv", ".tsv": "tsv", ".tab": "tsv", ".log": "text", ".txt": "text"}
 COMPRESSIONS: Final = {
     ".gz": "gzip",
@@ -43,6 +45,19 @@ class OutputFormat(NamedTuple):
 
             return gzip.compress(content, 6, mtime=0)
         return bytes(import_module(_MODULES[COMPRESSIONS[self.compression]]).compress(content))
+
+
+class Layout(msgspec.Struct, omit_defaults=True):
+    """The choices that an output's first records have made for all later ones. They are stored with its positions."""
+
+    keys: str = ""
+    """The form of the keys; see `exported_keys.py`."""
+    spellings: dict[str, str] = {}
+    """The decimal mark or date order of each column; see `mixed_spellings.py`."""
+
+    def copy(self) -> Layout:
+        """Return a layout that a batch may change before it is known to be written."""
+        return Layout(self.keys, dict(self.spellings))
 
 
 def endings_of(path: str) -> tuple[str, str]:

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from streamlog.connectors.databases.entries import ORIGIN, fields_of
-from streamlog.connectors.databases.text_columns import warn_of_lost_cells
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 from streamlog.values.inference import kind_of, promoted
@@ -28,23 +27,19 @@ class ParquetCells:
         """For each column, the cell and its typed value by partition and offset."""
 
     def restored(self, table: Any, name: str) -> list[Any]:
-        """Return the cells of a file's column. A value stays if no record has it, with a warning."""
+        """Return the cells of a file's column. A value stays if no record has it."""
         if name not in self._columns:
             self._columns[name] = {
                 (record.partition, record.offset): _cell_and_value(record, name) for record in self._written()
             }
         partitions, offsets = (table[column].to_pylist() for column in ORIGIN[:2])
         cells = []
-        is_complete = True
         for partition, offset, stored in zip(partitions, offsets, table[name].to_pylist(), strict=True):
             cell, value = self._columns[name].get((partition, offset), (None, None))
             is_same = stored == value or (
                 isinstance(stored, (Decimal, datetime)) and stored == promoted(value, kind_of(stored))
             )
             cells.append(cell if is_same else stored)
-            is_complete = is_complete and (is_same or stored is None)
-        if not is_complete:
-            warn_of_lost_cells(name, "the Parquet files")
         return cells
 
 

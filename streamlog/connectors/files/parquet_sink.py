@@ -25,14 +25,15 @@ from urllib.parse import quote
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
 from streamlog.connectors.files import parquet_columns
+from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form
 from streamlog.connectors.files.file_names import CSV_NAME
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
+from streamlog.connectors.files.output_formats import Layout
 from streamlog.connectors.files.parquet_cells import ParquetCells
 from streamlog.connectors.files.parquet_columns import (
     BOOLEAN,
@@ -54,17 +55,31 @@ from streamlog.connectors.files.parquet_columns import (
 )
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
-from streamlog.connectors.running.refusals import Refused
+from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.row_descriptions import file_of, schema_of_table
-from streamlog.connectors.running.schema_headers import ValueSchema, key_schema, key_versions, value_schema
+from streamlog.connectors.running.schema_headers import (
+    VALUE_SCHEMA,
+    ValueSchema,
+    key_schema,
+    plain_key,
+    value_schema,
+)
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.arrow_columns import integer_array, text_arrays, typed_array
 from streamlog.files.arrow_types import ARROW_TYPES, origin_types
 from streamlog.files.change_headers import is_change
-from streamlog.files.column_types import ColumnTypes, converter, types_of
+from streamlog.files.column_types import (
+    HEADER,
+    NATIVE_HEADER,
+    ColumnTypes,
+    converter,
+    encoded_header,
+    types_of,
+)
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
+from streamlog.files.json_paths import fields_of as raw_fields
 from streamlog.files.source_tables import SourceTable
 from streamlog.files.typed_columns import (
     BatchTypes,
@@ -77,8 +92,8 @@ from streamlog.files.typed_columns import (
 )
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.values.inference import kinds_of
-from streamlog.values.keys import unquoted
-from streamlog.values.numbers import parse_fraction
+from streamlog.values.keys import NULL_KEY
+from streamlog.values.numbers import ENCODER, parse_fraction
 from streamlog.values.shapes import from_json
 
 DAY: Final = "day"
@@ -97,6 +112,7 @@ def parquet(
     file_records_max: int = FILES.records_max,
     file_bytes_max: int = FILES.bytes_max,
     file_ms_max: Duration = FILES.ms_max,
+    append: bool = False,
 ) -> LakeSink:
     """Create a sink that writes Parquet files to a directory or bucket.
 
@@ -107,6 +123,8 @@ def parquet(
         file_records_max: Write a file once this many records are buffered.
         file_bytes_max: Write a file once this many bytes are buffered.
         file_ms_max: Write a file once the oldest buffered record has waited this many milliseconds.
+        append: Whether to write the history of a table, with the column `_op`, instead of its current rows. The
+            files may then also keep the records of a topic that was deleted and created again.
 
     Raises:
         ConfigError: A limit is not a positive integer, `by_day` is combined with a partition field named
@@ -131,7 +149,7 @@ def parquet(
                 option=option,
                 value=repr(value)[:80],
             )
-    return LakeSink(store_at(place), ParquetFormat(fields, by_day), BatchLimits(*bounds.values()))
+    return LakeSink(store_at(place), ParquetFormat(fields, by_day), BatchLimits(*bounds.values()), append)
 
 
 class ParquetFormat:
@@ -154,6 +172,7 @@ class ParquetFormat:
         self,
         records: list[Record],
         columns: Mapping[str, str],
+        layout: Layout,
         fixed: Collection[str] = (),
         stops_at_misfits: bool = False,
     ) -> Encoded:
@@ -162,6 +181,7 @@ class ParquetFormat:
         Args:
             records: The records of one partition.
             columns: The column types of the existing files.
+            layout: Has the form of the keys, or receives it.
             fixed: The columns that must not be widened.
             stops_at_misfits: Whether a rejected record would stop the connector.
 
@@ -170,10 +190,14 @@ class ParquetFormat:
         """
         refused: dict[int, ValueError] = {}
         kinds = dict(columns)
+        if layout.keys == UNDECIDED:
+            layout.keys = key_form(records)
         schemas = _schemas(records)
         types = BatchTypes([record.headers for record in records])
         fields = self._text_cells(records, types, schemas) or _cells(records, schemas)
-        by_name = fields.columns | _key_columns(records, fields, kinds, refused)
+        if renamed := _other_spellings([*columns, *self._partition_by], fields.columns):
+            return self._encode_renamed(records, renamed, columns, layout, fixed, stops_at_misfits)
+        by_name = fields.columns | _key_columns(records, fields, kinds, refused, layout.keys)
         folders = self._folders(records, fields, by_name, refused)
         omitted = dict.fromkeys(name for schema in schemas for name in schema.omitted)
         for name in self._partition_by:
@@ -199,7 +223,6 @@ class ParquetFormat:
         arrays = {name: arrays[name] for name in kinds}  # the order of all other files
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
-        _warn_of_similar_names(kinds, records[0].topic)
         check_text_columns((name for name in kinds if kinds[name] == STRING), "the Parquet files", records)
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
             kinds[_key_column(kinds)] = PLAIN_KEY
@@ -207,6 +230,23 @@ class ParquetFormat:
         if len(folders) == 1:
             return {folder: self._file(table) for folder in folders}, kinds
         return {folder: self._file(table.take(numbers)) for folder, numbers in folders.items()}, kinds
+
+    def _encode_renamed(self, records: list[Record], names: Mapping[str, str], *arguments: Any) -> Encoded:
+        """Encode records whose fields differ from columns in case, which DuckDB and Spark cannot tell apart."""
+        results = {}
+        refused: list[Refusal] = []
+        for record in records:
+            try:
+                result = _renamed(record, names)
+                results[id(result)] = result, record
+            except ValueError as error:
+                refused.append((record, error))
+        if refused:
+            raise Refused(refused)
+        try:
+            return self.encode([result for result, _ in results.values()], *arguments)
+        except Refused as error:
+            raise Refused((results[id(result)][1], why) for result, why in error.refusals) from None
 
     def _text_cells(
         self, records: list[Record], types: BatchTypes, schemas: list[ValueSchema]
@@ -430,13 +470,49 @@ class ParquetFormat:
         return bytes(sink.getvalue())
 
 
-def _warn_of_similar_names(kinds: Mapping[str, str], topic: str) -> None:
-    """Warn of columns that DuckDB and Spark cannot tell apart, as after an export has respelled its header."""
-    first_names: dict[str, str] = {}
-    for name, kind in kinds.items():
-        if kind != UNTYPED and (first := first_names.setdefault(name.lower(), name)) != name:
-            message = f"the files also have the column {first!r}"
-            pitfalls.warn("parquet-names-differ", f"column {name!r} of topic {topic!r}", message, count=0)
+def _other_spellings(columns: list[str], fields: Iterable[str]) -> dict[str, str]:
+    """Return the column of each field that has no column of its own name, but one in another case."""
+    first_names = {name.lower(): name for name in reversed(columns) if name not in (KEY, ALTERNATE_KEY)}
+    return {
+        name: first
+        for name in fields
+        if name not in columns and (first := first_names.setdefault(name.lower(), name)) != name
+    }
+
+
+def _renamed(record: Record, names: Mapping[str, str]) -> Record:
+    """Rename fields, also in the headers with their types. Raise `ValueError` if two get one name."""
+
+    def renamed(fields: Mapping[str, Any]) -> dict[str, Any]:
+        return {names.get(name, name): value for name, value in fields.items()}
+
+    headers = []
+    for name, content in record.headers:
+        if name == VALUE_SCHEMA and (schema := value_schema(record)):
+            lists = {
+                part: tuple(renamed(dict.fromkeys(getattr(schema, part))))
+                for part in ("omitted", "described")
+            }
+            content = msgspec.json.encode(
+                msgspec.structs.replace(
+                    schema, shapes=renamed(schema.shapes), defaults=renamed(schema.defaults), **lists
+                )
+            )
+        elif name == HEADER and (types := types_of(record.headers)):
+            content = encoded_header(renamed(types.specs), renamed(types.marks))
+        elif name == NATIVE_HEADER and content:
+            content = msgspec.json.encode(renamed(msgspec.json.decode(content)))
+        headers.append((names.get(name, name), content))
+    value = record.value
+    if "value" in names and not (value or b"").lstrip().startswith(b"{"):
+        value = ENCODER.encode(fields_of(record, LOSSLESS))
+    with suppress(msgspec.DecodeError):
+        fields = raw_fields(value or b"")
+        if len(renamed(fields)) < len(fields):
+            name = next(name for name in names if name in fields)
+            raise ValueError(f"field {name!r} differs from another field only in case")
+        value = msgspec.json.encode(renamed(fields))
+    return msgspec.structs.replace(record, value=value, headers=tuple(headers))
 
 
 def _has_strings(cells: Any) -> bool:
@@ -466,21 +542,25 @@ def _cells(records: list[Record], schemas: Iterable[ValueSchema]) -> Cells:
 
 
 def _key_columns(
-    records: list[Record], fields: Cells, kinds: dict[str, str], refused: dict[int, ValueError]
+    records: list[Record], fields: Cells, kinds: dict[str, str], refused: dict[int, ValueError], form: str
 ) -> dict[str, list[Any]]:
     """Return the columns for the record keys and their windows. If the keys move to `_key`, record that in `kinds`."""
-    key_of = _plain_key if _has_plain_keys(kinds) else attrgetter("key")
+    key_of = partial(plain_key, is_canonical=form == TEXT) if _has_plain_keys(kinds) else attrgetter("key")
     keys: list[Any] = [
         None if record.key is None else key_of(record).decode("utf-8", "backslashreplace")
         for record in records
     ]
+    if form == TEXT:  # the group of a view in which the key is NULL
+        keys = [None if record.key == NULL_KEY else key for record, key in zip(records, keys, strict=True)]
     hidden = [at for at in fields.rows_with(KEY) if hides_key({KEY: fields.columns[KEY][at]}, keys[at])]
     if hidden:
         kinds.setdefault(ALTERNATE_KEY, RECORD_KEY)
     name = _key_column(kinds)
     refused.update(dict.fromkeys(hidden if name == KEY else fields.rows_with(name), _reserved(name)))
+    if form == BASE64:
+        keys = [record.key if name == KEY else key_cell(record, form) for record in records]
     columns: dict[str, list[Any]] = defaultdict(lambda: [None] * len(records), {name: keys})
-    if any(key_schema(record).is_described for record in examples(records)):
+    if form != BASE64 and any(key_schema(record).is_described for record in examples(records)):
         for at, schema in enumerate(map(key_schema, records)):
             keys[at] = converter(schema.types.get("", "string"))(keys[at])
             for bound, time in schema.window(records[at].key, fields.columns).items():
@@ -543,12 +623,6 @@ def _key_column(kinds: Mapping[str, str]) -> str:
 
 def _has_plain_keys(kinds: Mapping[str, str]) -> bool:
     return PLAIN_KEY in kinds.values() or _key_column(kinds) not in kinds
-
-
-def _plain_key(record: Record) -> bytes:
-    """Return a record's key without quotes, in the oldest version of its schema that holds it."""
-    versions = key_versions(record) if record.headers else None
-    return unquoted(versions.spellings[0].encode() if versions else record.key)
 
 
 def _day(record: Record) -> str | None:

@@ -30,7 +30,7 @@ from streamlog.files.described_columns import CELL_TYPES, DescribedColumns
 from streamlog.files.typed_columns import parsed_column
 from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of, defaults_of, split_window
-from streamlog.values.descriptions import EVENTS, TABLE, Description, Encoding
+from streamlog.values.descriptions import EVENTS, Description, Encoding
 from streamlog.values.json_classes import check_json
 from streamlog.values.numbers import DECODER, ENCODER, PRECISION_MAX
 from streamlog.values.shapes import TypeShape, unexpected
@@ -47,8 +47,7 @@ _OPAQUE: Final = Encoding("custom")
 class DescribedRecords:
     """The conversion for one description."""
 
-    def __init__(self, description: Description, omits_keys: bool) -> None:
-        """Create the conversion. `omits_keys` is the sink's attribute."""
+    def __init__(self, description: Description) -> None:
         self.description = description
         self._key, self._value = key, value = description.key or _OPAQUE, description.value or _OPAQUE
         self._decode_key = decoder_of(key)
@@ -61,17 +60,20 @@ class DescribedRecords:
         is_ready = is_text or (self._is_plain_json and (description.kind is None or key.format == "row"))
         self._decode_value = None if is_ready else decoder_of(value)
         self._shapes = {field.name: field.shape for field in description.columns}
-        self.untyped_decimals = {
-            field.name
-            for field in value.shape.actual.fields
-            if field.shape.kind != field.shape.actual.kind == "decimal"
-        }
+        # A generic or attrs class gives no column types, but its decimals must not be ordered as text.
+        untyped = (
+            field for field in value.shape.actual.fields if field.shape.kind != field.shape.actual.kind
+        )
+        self._decimal_headers = native_headers(
+            {field.name: "decimal" for field in untyped if field.shape.actual.kind == "decimal"}
+        )
         self._headers = lru_cache(256)(self._new_headers)
         self._columns = DescribedColumns(value)
         self._kinds = dict[str, str]()
         self._unchecked = self._shapes
-        self._marks_deletes = omits_keys and description.kind == TABLE
-        self.changes_records = self._marks_deletes or self._converts_keys or self._decode_value is not None
+        self.changes_records = (
+            self._converts_keys or self._decode_value is not None or bool(self._decimal_headers)
+        )
 
     def check_batch(self, records: list[Record]) -> None:
         """Check stored values column by column. Call this for each batch, before converting its records."""
@@ -90,8 +92,9 @@ class DescribedRecords:
         """
         if self._converts_keys and record.key is not None and record.key == given.key:
             record = self._checked("key", self._with_key, record)
-        if self._marks_deletes and record.value is None:  # as an import does, so that a file sink reports it
-            return msgspec.structs.replace(record, headers=(*record.headers, ("__op", b"d")))
+        is_stored = record.value is not None and record.value == stored.value
+        if self._decimal_headers and self._is_plain_json and is_stored and not types_of(record.headers):
+            record = msgspec.structs.replace(record, headers=record.headers + self._decimal_headers)
         # A registered schema or a SQL declaration takes precedence, and has converted the value by now.
         if self._decode_value is None or record.value is None or given.value is not stored.value:
             return record

@@ -1,7 +1,7 @@
 """Give equal JSON keys one spelling, for the sinks that store a key as text.
 
-A key's fields get the order and spacing of the first key that had those fields, starting with the first record of
-each partition. If all keys of a topic are written alike, they therefore keep their bytes.
+A key's fields get the order and spacing of the first key that had those fields, and `key_forms.py` stores them.
+If all keys of a topic are written alike, they therefore keep their bytes.
 """
 
 from __future__ import annotations
@@ -11,30 +11,32 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog import pitfalls
+from streamlog.connectors.running.key_forms import KeyForms, Layout
 from streamlog.connectors.running.schema_headers import KeyVersions, key_versions, with_key_versions
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
 
 _decode: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-Layout = tuple[list[str], bool]
-"""The order of an object's fields, and whether it has spaces after its separators."""
+_STORED_MAX: Final = 1_000
+"""The number of stored layouts, for keys whose fields vary freely."""
 
 
 class KeyLayouts:
     """The layouts of the keys in the topics of one sink."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, forms: KeyForms) -> None:
+        self._forms = forms
         self._layouts: dict[str, dict[frozenset[str], Layout]] = {}
 
     def aligned(self, records: list[Record]) -> list[Record]:
         """Return the records, in which a key that is a JSON object has the layout of its topic."""
-        return [
+        aligned = [
             self._aligned(record) if record.key and record.key[0] == 0x7B else record for record in records
         ]
+        for topic, layouts in self._layouts.items():
+            self._forms.of(topic).layouts = list(islice(layouts.values(), _STORED_MAX))
+        return aligned
 
     def _aligned(self, record: Record) -> Record:
         if record.topic not in self._layouts:
@@ -45,20 +47,13 @@ class KeyLayouts:
         versions = key_versions(record) or KeyVersions([record.key.decode()])
         if key.decode() in versions.spellings:
             return record
-        pitfalls.warn(
-            "key-spellings-differ",
-            f"the keys of {record.topic} differ in the order or spacing of their fields",
-            f"they are written like those of the topic's oldest records, as in {key[:100].decode(errors='replace')}; "
-            "once those are deleted, a key can get a second spelling",
-        )
         spellings = [*versions.spellings]
         spellings.insert(spellings.index(record.key.decode()), key.decode())
-        return with_key_versions(record, key, KeyVersions(spellings, versions.added))
+        return with_key_versions(record, key, msgspec.structs.replace(versions, spellings=spellings))
 
     def _first_layouts(self, topic: str) -> dict[frozenset[str], Layout]:
-        layouts: dict[frozenset[str], Layout] = {}
-        first = [record for partition in self._cluster.topic(topic) for record in islice(partition.read(), 1)]
-        for record in sorted(first, key=lambda record: record.timestamp):
+        layouts = {frozenset(layout[0]): layout for layout in self._forms.of(topic).layouts}
+        for record in self._forms.oldest(topic):
             _respelled(record.key or b"", layouts)
         return layouts
 

@@ -38,6 +38,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of records passed to a sink in one call. `None` uses the sink's default."""
     parse_logs: bool = False
     """Whether a sink receives log lines as JSON objects with SQL's columns. `transform` sees these objects."""
+    schema_registry_url: str | None = None
+    """The registry of a sink's records, unless the cluster has its own URL or a subject for their topic."""
 
     tasks_max: int = 1
     """The number of threads that read a partitioned source, across all workers."""

@@ -1,4 +1,4 @@
-"""Warn when a sink's target keeps the rows of a topic that was deleted and created again.
+"""Stop a sink whose target has the rows of a topic that was deleted and created again.
 
 The positions in a target include the IDs of their topics. For a target without positions, such as a search index,
 the topic of `flow_registry` has those IDs instead:
@@ -8,24 +8,19 @@ the topic of `flow_registry` has those IDs instead:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.services.flow_registry import latest_values, write_values
-from streamlog.connectors.running.sink_positions import current_positions
-from streamlog.errors import StreamlogError
-from streamlog.errors.wording import plural
+from streamlog.errors import AuthorizationError, ConnectorError
 
 if TYPE_CHECKING:
     from streamlog.connectors.running.connector import Connector
-    from streamlog.connectors.running.sink import Batches, Sink
-
-IDLE_MS: Final = 10_000
-"""The time without records after which a new topic is taken to be filled, in a run that has no end."""
+    from streamlog.connectors.running.sink import Sink
+    from streamlog.connectors.running.sink_positions import SinkPositions
 
 
 def written_ids_key(connector: str) -> bytes:
@@ -34,70 +29,57 @@ def written_ids_key(connector: str) -> bytes:
 
 
 class RecreatedTopics:
-    """The check of one connector.
+    """The check of one connector. It raises `ConnectorError`."""
 
-    Attributes:
-        replaced: The topics whose new records may replace all earlier rows, which is known once they are written.
-    """
-
-    def __init__(self, connector: Connector, sink: Sink, has_started: Callable[[str], bool]) -> None:
+    def __init__(
+        self, connector: Connector, sink: Sink, positions: SinkPositions, has_started: Callable[[str], bool]
+    ) -> None:
         """Create the check. `has_started` returns whether the sink has a position in a topic."""
         self._connector, self._sink, self._has_started = connector, sink, has_started
-        self.replaced: set[str] = set()
-        self._written_ids: dict[str, str] = {}
+        self._positions = positions
+        self._checked_ids: dict[str, str] = {}
 
-    def check_ids(self, topics: Iterable[str], has_written: bool) -> None:
-        """Compare topics with those that a sink without positions wrote before. Call this before a commit.
-
-        Deleting a topic deletes its offsets. If the new topic has any, the user has reset the sink.
-        """
-        if not self._sink.reports_recreated_topics:
+    def check(self, topics: Iterable[str], will_write: bool) -> None:
+        """Compare topics with those that the sink wrote before. Call this at the start, and before each write."""
+        cluster = self._connector.cluster
+        ids = (
+            {topic: cluster.topic(topic).topic_id for topic in set(topics)}
+            if self._sink.checks_topic_ids
+            else {}
+        )
+        if ids.items() <= self._checked_ids.items():
             return
+        if self._sink.keeps_positions:
+            self._check_positions(ids)
+            self._checked_ids |= ids
+        else:
+            with suppress(AuthorizationError):  # missing rights must not stop the copy
+                self._check_registry(ids, will_write)
+
+    def _check_registry(self, ids: Mapping[str, str], will_write: bool) -> None:
+        """Deleting a topic deletes its offsets. If the new topic has any, the user has reset the sink."""
         cluster, name = self._connector.cluster, self._connector.name
-        with suppress(StreamlogError):  # such as missing rights, which must not stop the copy
-            ids = {topic: cluster.topic(topic).topic_id for topic in set(topics)}
-            if ids.items() <= self._written_ids.items():
-                return
-            started = set(filter(self._has_started, ids))
-            self._written_ids |= {topic: ids[topic] for topic in ids if has_written or topic in started}
-            key = written_ids_key(name)
-            stored = msgspec.json.decode(latest_values(cluster).get(key) or b"{}", type=dict[str, str])
-            for topic in sorted(ids.keys() - started):
-                if stored.get(topic, ids[topic]) != ids[topic]:
-                    remedy = (
-                        f"For an exact copy, delete them there, run `streamlog connect reset {name}` and run the sink "
-                        "again. If the server should keep them, add --append (append=True)"
-                    )
-                    self._warn(topic, "the server may still have the records of the deleted one", remedy)
-            if stored | self._written_ids != stored:
-                write_values(cluster, {key: msgspec.json.encode(stored | self._written_ids)})
+        started = set(filter(self._has_started, ids))
+        key = written_ids_key(name)
+        stored = msgspec.json.decode(latest_values(cluster).get(key) or b"{}", type=dict[str, str])
+        for topic in sorted(ids.keys() - started):
+            if stored.get(topic, ids[topic]) != ids[topic] and not self._sink.appends:
+                raise _error(topic, f"delete them on the server and run `streamlog connect reset {name}`")
+        self._checked_ids |= {topic: ids[topic] for topic in ids if will_write or topic in started}
+        if stored | self._checked_ids != stored:
+            write_values(cluster, {key: msgspec.json.encode(stored | self._checked_ids)})
 
-    def check_start(self, topics: Collection[str], stored: Mapping[str, int]) -> None:
+    def _check_positions(self, ids: Mapping[str, str]) -> None:
         """Find the topics in which the target has positions, but only under an earlier topic ID."""
-        places: dict[str, list[str]] = {}
-        positions = current_positions(stored)
-        for place in positions:
-            places.setdefault(place.rpartition(" ")[0].rpartition("-")[0], []).append(place)
-        for topic in topics:
-            own, topic_id = (
-                places.get(f"{self._connector.name} {topic}", []),
-                self._connector.cluster.topic(topic).topic_id,
-            )
-            written = [place for place in own if positions[place].offset]
-            if not written or any(place.endswith(f" {topic_id}") for place in own):
-                continue
-            if self._sink.has_appended_rows(written):
-                self._warn(topic, "the target keeps the earlier rows, and gets the new ones in addition")
-            elif hasattr(self._sink, "count_other_rows"):
-                self.replaced.add(topic)
+        for topic, topic_id in () if self._sink.appends else ids.items():
+            own = self._positions.of_topic(topic)
+            is_new = not any(position.place.endswith(f" {topic_id}") for position in own)
+            if is_new and own and self._sink.has_rows([position.place for position in own]):
+                raise _error(topic, "drop the table or delete the output")
 
-    def check_end(self, batches: Batches) -> None:
-        """Warn of the rows that none of the topics' records has replaced."""
-        topics, self.replaced = ", ".join(sorted(self.replaced)), set()
-        for table, count in self._sink.count_other_rows(batches).items():
-            self._warn(topics, f"table {table!r} keeps {plural(count, 'row')} that the new topic lacks")
 
-    def _warn(self, topic: str, effect: str, remedy: str | None = None) -> None:
-        subject = f"connector {self._connector.name!r} on topic {topic!r}"
-        message = f"the topic was recreated, and {effect}"
-        pitfalls.warn("sink-topic-recreated", subject, message, count=0, remedy=remedy)
+def _error(topic: str, remedy: str) -> ConnectorError:
+    return ConnectorError(
+        f"topic {topic!r} was deleted and created again, and the target has the records of the deleted one. For an "
+        f"exact copy, {remedy}. To keep them, add --append (append=True)"
+    )

@@ -17,30 +17,32 @@ from base64 import b64encode
 from collections.abc import Callable
 from decimal import Decimal
 from functools import cache
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.running.schema_headers import (
     KEY_SCHEMA,
     VALUE_SCHEMA,
     KeySchema,
     KeyVersions,
     ValueSchema,
+    has_binary_key,
     with_key_versions,
 )
-from streamlog.connectors.running.unknown_ids import warn_of_unknown_ids
 from streamlog.errors import DeserializationError
 from streamlog.files.column_types import HEADER, SCHEMA_TYPES
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
-from streamlog.schemas.registry import Registry, json_of, registry_of, with_data
+from streamlog.schemas import frames
+from streamlog.schemas.decoding import DecodedColumn, may_be_registered
+from streamlog.schemas.registry import Registry, json_of, with_data
 from streamlog.schemas.tables import key_shapes
+from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import TypeShape, to_json
-from streamlog.values.spellings import NOT_HELD, respelling
+from streamlog.values.spellings import NOT_HELD, respelling, time_in_style, with_times
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal
     from streamlog.record import Headers, Record
@@ -51,16 +53,16 @@ _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]+")
 
 
 def decoded_records(
-    cluster: Cluster,
+    registry: Registry,
     records: list[Record],
     reads: str,
     refused: list[Refusal],
     scales: KeyScales,
 ) -> tuple[list[Record], list[Record]]:
     """Return the converted records and their originals. Add those that do not match their schema to `refused`."""
-    registry, converted = registry_of(cluster), list(records)
+    converted = list(records)
     decoded = registry.decoded(records, is_key=True)
-    warn_of_unknown_ids(registry, records, decoded, is_key=True)
+    unknown = _unknown_ids(registry, records, decoded, is_key=True)
     for writer, rows, keys in decoded.groups:
         converters = {
             topic: _key_converter(registry, writer, topic, reads, scales)
@@ -72,21 +74,51 @@ def decoded_records(
         for row, key in zip(rows, keys, strict=True):
             converted[row] = converters[records[row].topic](records[row], key)
     groups, failures = decoded = registry.decoded(records, is_key=False, is_typed=reads == "columns")
-    warn_of_unknown_ids(registry, records, decoded, is_key=False)
+    failures = {**unknown, **failures, **_unknown_ids(registry, records, decoded, is_key=False)}
     for writer, rows, values in groups:
         columns = _Columns(writer) if reads == "columns" else None
         for row, value in zip(rows, values, strict=True):
             record = converted[row]
-            converted[row] = (
-                with_data(record, json_of(writer, value, record, False), False)
-                if columns is None
-                else columns.converted(record, value)
-            )
+            try:
+                converted[row] = (
+                    with_data(record, json_of(writer, value, record, False), False)
+                    if columns is None
+                    else columns.converted(record, value)
+                )
+            except _TimeError as error:
+                failures[row] = str(error)
     if not failures:
         return converted, records
     refused += [(records[row], DeserializationError(failures[row])) for row in sorted(failures)]
     valid = [row for row in range(len(records)) if row not in failures]
     return [converted[row] for row in valid], [records[row] for row in valid]
+
+
+def _unknown_ids(
+    registry: Registry, records: list[Record], decoded: DecodedColumn, is_key: bool
+) -> dict[int, str]:
+    """Return an error for each record that names an unknown schema, if its topic has a subject.
+
+    In other topics it is plain binary data, which can begin like a schema ID.
+    """
+    part, header = "key" if is_key else "value", frames.header_name(is_key)
+    if sum(len(group.rows) for group in decoded.groups) == len(records) or not may_be_registered(
+        map(attrgetter(part), records), map(attrgetter("headers"), records), is_key
+    ):
+        return {}
+    known = set(decoded.failures).union(*(group.rows for group in decoded.groups))
+    has_subject = cache(lambda topic: registry.latest(f"{topic}-{part}") is not None)
+    errors = {}
+    for row, record in enumerate(records):
+        if row not in known and (data := getattr(record, part)) is not None:
+            frame = frames.frame_of(frames.with_header_frame(data, record.headers, header))
+            if frame and (id := frames.identifier(frame)) and has_subject(record.topic):
+                errors[row] = f"the registry has no schema with the id {id}, which the {part} names"
+    return errors
+
+
+class _TimeError(ValueError):
+    """A date or timestamp fits no column."""
 
 
 def _has_free_times(writer: Writer) -> bool:
@@ -123,11 +155,13 @@ def _key_converter(
     def convert(record: Record, key: Any) -> Record:
         data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
         record, text = _with_headers(with_data(record, data, True), headers), data.decode()
-        times = (
-            scales.other_times(topic, LOSSLESS.decode(data) if isinstance(key, dict) else key, own)
-            if has_free_times
-            else []
-        )
+        times = []
+        canonical = trimmed(key) if has_free_scales else None
+        if has_free_times:
+            written = LOSSLESS.decode(data) if isinstance(key, dict) else key
+            times = scales.other_times(topic, written, own)
+            canonical = with_times(written, own, time_in_style)
+            canonical = None if canonical == written else canonical
         if isinstance(key, bytes) or (is_text_or_bytes and isinstance(key, str)):
             held = [respell(key) for _, respell in routes] if is_text_or_bytes else [key]
             found = KeyVersions([*(_bare(other) for other in held if other is not NOT_HELD), text])
@@ -135,12 +169,17 @@ def _key_converter(
             found = versions(LOSSLESS.decode(data) if is_json else key, text)
             for other in scales.others(topic, key) if has_free_scales else ():
                 found.spellings.extend(versions(other, text).spellings)
-        elif times:
+        elif (
+            times or canonical is not None or has_binary_key(record)
+        ):  # with versions, a string counts as text
             found = KeyVersions([text])
         else:
             return record
         for other in times:
             found.spellings.extend([other] if isinstance(other, str) else versions(other, text).spellings)
+        if canonical is not None:
+            first = canonical if isinstance(canonical, str) else versions(canonical, text).spellings[0]
+            found = msgspec.structs.replace(found, canonical=first)
         return with_key_versions(record, data, found)
 
     return convert
@@ -203,11 +242,7 @@ class _Columns:
                 value[name] = format(Decimal(value[name]), "f")
         for name in self._times:
             if type(value.get(name)) in (int, dict):
-                pitfalls.warn(
-                    "time-out-of-range",
-                    f"topic {record.topic!r}, field {name!r}",
-                    f"field {name!r} of {record.topic}-{record.partition}@{record.offset} is {value[name]}, "
-                    "which is outside the years 1 to 9999 or is invalid. Such values are written as NULL",
+                raise _TimeError(
+                    f"field {name!r} is {value[name]}, which is outside the years 1 to 9999 or is invalid"
                 )
-                value[name] = None
         return _with_headers(with_data(record, to_json(value, self._shape), False), headers)

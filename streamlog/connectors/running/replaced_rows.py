@@ -1,94 +1,109 @@
-"""Warn when a sink that keeps one row or document per key is given events, which then replace each other.
+"""Decide whether a topic is a table, and stop a sink before one event replaces another.
 
-The check covers the first records that a connector writes from each topic, and the last ones of its earlier runs.
-It costs nothing afterwards.
+A database sink finds the earlier records in its table. For a search index, they are read from the topic.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import description_of, descriptions_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
-from streamlog.connectors.running.committed_records import read_records
-from streamlog.errors import StreamlogError
+from streamlog.client.services.sql_exports import sql_export
+from streamlog.connectors.running.key_index import KeyIndex, entry_for
+from streamlog.connectors.running.schema_headers import key_spellings
+from streamlog.errors import AuthorizationError, ConnectorError
+from streamlog.files.change_headers import is_change
 from streamlog.record import TopicPartition
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.sink import Sink
+    from streamlog.connectors.running.sink_history import SinkHistory
     from streamlog.record import Record
-
-RECORDS_MAX: Final = 100_000
-EARLIER_OFFSETS_MAX: Final = 10_000
-"""The number of offsets before a run's first record that are checked in each partition."""
 
 
 class ReplacedRows:
-    """The keys that one connector has written."""
+    """The check of one connector."""
 
-    def __init__(self, cluster: Cluster, topics: list[str], sink: Sink, is_passthrough: bool) -> None:
-        """Create the check. `is_passthrough` says that no predicate or transform precedes the sink."""
+    def __init__(self, cluster: Cluster, sink: Sink, history: SinkHistory) -> None:
         self._cluster = cluster
         self._sink = sink
-        self._is_passthrough = is_passthrough
-        self._started: set[tuple[str, int]] = set()
-        self._first_places: dict[str, dict[bytes, tuple[int, int]]] = {topic: {} for topic in topics}
-        """For each topic that is still being checked, the partition and offset of each key's first record."""
-        self._counts: Counter[str] = Counter()
+        self._history = history
+        self._is_table: dict[str, bool] = {}
+        self._index: KeyIndex | None = None
+        self._ends: dict[TopicPartition, int] = {}
+        """The offsets up to which the index has the records."""
 
-    def on_written(self, records: list[Record]) -> None:
-        """Check a batch that the sink has stored. It may have been stored before."""
-        for topic, first_places in list(self._first_places.items()) if self._sink.may_replace_events else ():
-            own = [record for record in records if record.topic == topic]
-            earlier = list(self._earlier(own))
-            first_places.update({record.key: (record.partition, record.offset) for record in earlier})
-            replacing = []
-            for record in own:
-                place = record.partition, record.offset
-                if record.key is not None and first_places.setdefault(record.key, place) != place:
-                    replacing.append(record)
-            self._counts[topic] += len(own)
-            is_table = any(map(_is_row_change, (*earlier, *own)))
-            if replacing or is_table or self._counts[topic] >= RECORDS_MAX:
-                del self._first_places[topic]
-            remedy = self._sink.remedy_for_replacing(replacing[0]) if replacing and not is_table else None
-            if remedy is not None and not _holds_updates(self._cluster, topic):
-                message = (
-                    f"the sink keeps only the latest record of each key, so {len(replacing):,} of the first "
-                    f"{self._counts[topic]:,} records replaced an earlier one"
+    def check(self, records: list[Record], originals: list[Record]) -> None:
+        """Raise `ConnectorError` if a record would replace another, and nothing says that its topic is a table."""
+        if not self._sink.may_replace_events:
+            return
+        topics = {original.topic for original in originals if original.key is not None or original.headers}
+        for topic in topics - self._is_table.keys():
+            self._is_table[topic] = _holds_updates(self._cluster, topic)
+        pairs = zip(records, originals, strict=True)
+        doubtful = {
+            id(record): (record, original)
+            for record, original in pairs
+            if record.key is not None and not self._is_table.get(original.topic)
+        }
+        keyed = [record for record, original in doubtful.values() if not _is_row_change(original)]
+        for record, remedy in self._sink.replacing(keyed, self._repeated) if keyed else ():
+            topic = doubtful[id(record)][1].topic
+            if not (
+                self._is_table.get(topic) or _holds_updates(self._cluster, topic) or self._has_changes(topic)
+            ):
+                raise ConnectorError(
+                    f"{topic}-{record.partition}@{record.offset} would replace an earlier record with the key "
+                    f"{key_spellings(record)[0]!r:.60}, but topic {topic!r} is neither declared as a table nor "
+                    f"compacted. {remedy}"
                 )
-                pitfalls.warn("sink-replaces-rows", f"topic {topic!r}", message, count=0, remedy=remedy)
+            self._is_table[topic] = True
 
-    def _earlier(self, records: list[Record]) -> Iterator[Record]:
-        """Yield the records before the first one of each partition. A short run may not repeat a key itself."""
-        for record in records if self._is_passthrough else ():
-            if (record.topic, record.partition) in self._started:
-                continue
-            self._started.add((record.topic, record.partition))
-            if record.offset > 0 and self._may_replace_event(record):
-                tp = TopicPartition(record.topic, record.partition)
-                with (
-                    suppress(StreamlogError),
-                    closing(read_records(self._cluster, tp, record.offset - EARLIER_OFFSETS_MAX)) as earlier,
-                ):
-                    for previous in earlier:
-                        if previous.offset >= record.offset:
-                            break
-                        yield previous
+    def _has_changes(self, topic: str) -> bool:
+        """Return whether a topic has a tombstone or a change record anywhere, so that batches do not matter."""
+        return any(
+            any(map(_is_row_change, records))
+            for partition in self._cluster.topic(topic)
+            for records in self._history.stored(partition.topic_partition)
+        )
 
-    def _may_replace_event(self, record: Record) -> bool:
-        if record.key is None or _is_row_change(record) or self._sink.remedy_for_replacing(record) is None:
-            return False
-        return not _holds_updates(self._cluster, record.topic)
+    def _repeated(self, records: list[Record], scope: Callable[[Record], str]) -> list[Record]:
+        """Return the records whose key an earlier record of their scope has."""
+        index = self._index = self._index or KeyIndex()
+
+        def add(batch: list[Record]) -> list[Record]:
+            keyed = [record for record in batch if record.key is not None]
+            entries = [
+                entry_for(scope(record), key_spellings(record)[0].encode(), record) for record in keyed
+            ]
+            return [keyed[at] for at, _, _ in index.add(entries)]
+
+        firsts = {(record.topic, record.partition): record.offset for record in reversed(records)}
+        for place, first in firsts.items():
+            tp = TopicPartition(*place)
+            if self._ends.get(tp, 0) < first and tp.topic in self._history.topics:
+                for earlier in self._history.stored(tp, self._ends.get(tp, 0), first):
+                    add(self._history.prepare(earlier))
+        self._ends |= {
+            TopicPartition(record.topic, record.partition): record.offset + 1 for record in records
+        }
+        return add(records)
+
+    def close(self) -> None:
+        """Delete the keys. The check may be used again."""
+        if self._index is not None:
+            self._index.close()
+        self._index = None
+        self._ends = {}
+        self._is_table = {}
 
 
 def row_id(record: Record, fields: list[str]) -> bytes | None:
@@ -110,23 +125,35 @@ def has_row_keys(cluster: Cluster, topic: str) -> bool:
 
 
 def _is_row_change(record: Record) -> bool:
-    """Return whether a record is a tombstone or comes from change data capture."""
-    return record.value is None or (bool(record.headers) and "__op" in dict(record.headers))
+    """Return whether a record is a tombstone or comes from a database table."""
+    return (record.value is None and record.key is not None) or is_change(record.headers)
+
+
+def is_table(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic is described as a table, or has no known kind and is compacted or imported by key."""
+    if (description := description_of(cluster, topic)) and description.kind:
+        return description.kind == TABLE
+    if _is_compacted(cluster, topic) or (description is not None and has_row_keys(cluster, topic)):
+        return True
+    return (sql := sql_export(cluster, [topic])) is not None and sql.has_table()
+
+
+def _is_compacted(cluster: Cluster, topic: str) -> bool:
+    return "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
 
 
 def _holds_updates(cluster: Cluster, topic: str) -> bool:
-    """Return whether a topic is a table, is compacted, or is written by something whose keys may identify rows."""
-    with suppress(StreamlogError):  # if that cannot be determined, do not warn
-        if (description := description_of(cluster, topic)) and description.kind:
-            return description.kind == TABLE
-        if has_row_keys(cluster, topic):
-            return True
-        writers = [writer for writer in components(cluster).values() if topic in writer.outputs]
+    """Return whether a topic is a table, or is written by something whose keys may identify rows."""
+    if is_table(cluster, topic):
+        return True
+    if (description := description_of(cluster, topic)) and description.kind:
+        return False
+    with suppress(AuthorizationError):
         return any(
-            "compact" in readable_config(cluster, name).get("cleanup.policy", "")
-            for name in (topic, *(name for writer in writers for name in writer.inputs))
-        ) or any(
-            writer.detail in ("SQL query", "HTTP") or any(step.store for step in writer.steps)
-            for writer in writers
+            writer.detail in ("SQL query", "HTTP")
+            or any(step.store for step in writer.steps)
+            or any(_is_compacted(cluster, name) for name in writer.inputs if name in cluster.topics)
+            for writer in components(cluster).values()
+            if topic in writer.outputs
         )
-    return True
+    return False

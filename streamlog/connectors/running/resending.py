@@ -65,6 +65,7 @@ from streamlog.errors import (
 from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -85,6 +86,8 @@ ALL_BEFORE: Final = -1
 
 Position = tuple[int, int]
 """The partition and offset of a dead letter."""
+
+_log: Final = Logger("streamlog.connectors")
 
 
 class Resent(msgspec.Struct, frozen=True):
@@ -115,7 +118,7 @@ def resend(
     In a streams application, a copy reaches only the branch that failed.
 
     A copy names the group that failed. `ConsumerGroup.run`, `Cluster.process`, sinks, streams applications and
-    persistent queries of other groups skip it. Other consumers do not, so a warning is logged if their groups
+    persistent queries of other groups skip it. Other consumers do not, so their groups are logged if they
     read the topic. If the topic has a retention time, the copy is stored with the current time. In a compacted
     topic, a letter is skipped with a warning if its key has a later record, which the copy would replace.
     In any topic, so is a letter that a database or search sink rejected, if its row has a later record.
@@ -124,7 +127,8 @@ def resend(
     Args:
         cluster: The cluster that holds the topics.
         topic: The dead-letter topic.
-        to: The destination for dead letters whose original topic is unknown or has been deleted.
+        to: The destination. Defaults to each letter's original topic. Naming that topic confirms that other
+            groups may process the records again.
         skip: Skip dead letters that have no destination or whose value was not stored or is too large
             for the destination. By default the first such record raises an error.
         offsets: The letters to send, as `(partition, offset)` pairs in the dead-letter topic. A plain offset
@@ -135,7 +139,7 @@ def resend(
 
     Raises:
         ConfigError: A dead letter cannot be resent and `skip` is false, or there is no letter at one of the
-            `offsets`. In the second case nothing is sent.
+            `offsets`, or other groups would process a record again. In the last two cases nothing is sent.
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
     cluster = blocking_of(cluster)
@@ -149,7 +153,10 @@ def resend(
     moved = moved_topics(cluster, topic)
     if moved and selected is None and not moved.isdisjoint(map(_origin, pending_letters(cluster, topic))):
         selected = list(pending_letters(cluster, topic))  # a committed offset would also cover the moved jobs
-    return _complete(_Run(cluster, topic, to, skip, moved), cluster, topic, selected)
+    run = _Run(cluster, topic, to, skip, moved)
+    if to is None:
+        run.check_readers(pending_letters(cluster, topic) if selected is None else selected)
+    return _complete(run, cluster, topic, selected)
 
 
 def retry_jobs(cluster: Cluster, topic: str, positions: Iterable[Position], moved: MovedTopics) -> Resent:
@@ -297,6 +304,25 @@ class _Run:
         self.topics: Counter[str] = Counter()
         self.skipped = 0
 
+    def check_readers(self, letters: Iterable[Record]) -> None:
+        """Raise `ConfigError` if a group that has not failed would certainly process a copy."""
+        for letter in letters:
+            about = _about(letter)
+            destination = (
+                self._destination(about.get("topic")) if about.get("offset", "").isdecimal() else None
+            )
+            if destination is None or not (problem := destination.other_readers(_failed_group(about))):
+                continue
+            original = None
+            with suppress(ConfigError):  # reported when the letter is reached
+                original = self._original(letter)
+            if original is not None:
+                raise ConfigError(
+                    f"nothing was resent: {problem}. Send them to another topic with --to (to=), or name "
+                    f"{original.topic!r} there to confirm",
+                    option="to",
+                )
+
     def send_all(self, producer: Producer) -> None:
         """Send the letters after the committed offsets. Those before an unusable letter are committed."""
         progress = _ResendOffsets(self._cluster, self._topic)
@@ -431,7 +457,7 @@ class _Run:
                 "Pass skip=True (--skip) to skip it",
                 option="skip",
             )
-        destination = self._destination(origin)
+        destination = self._destination(origin) if self._to in (None, origin) else None
         if destination is None and self._to is None:
             what = f"came from the deleted topic {origin!r}" if origin else "has no original topic"
             raise ConfigError(
@@ -533,7 +559,7 @@ class _Destination:
         self._bytes_max = int(config.get("max.message.bytes", RECORD_BYTES_MAX))
         # As with a transform, the rows are converted if that is possible, and the topic is not described.
         self._imports = Destination(cluster, "", topic, "", is_transformed=True)
-        self._checked: set[str | None] = set()
+        self._other_readers: dict[str | None, str] = {}
         self._stable: _LatestByKey = {}
         self._unstable: _LatestByKey = {}
         self._next_offsets: dict[TopicPartition, int] = {}
@@ -634,9 +660,7 @@ class _Destination:
 
         Compaction replaces the original with the copy, so in a compacted topic no group may skip the copy.
         """
-        if group_id not in self._checked:
-            self._checked.add(group_id)
-            self._warn_of_others(group_id)
+        self.other_readers(group_id)
         return self._marked(original, None if self._is_compacted else group_id)
 
     def dated(self, original: Record) -> Record:
@@ -651,28 +675,31 @@ class _Destination:
             headers=(*original.headers, *copy_headers(self._topic, group_id, original.timestamp)),
         )
 
-    def _warn_of_others(self, group_id: str | None) -> None:
+    def other_readers(self, group_id: str | None) -> str:
+        """Describe the other groups that must process a group's copies, if any. Log those that may."""
+        if group_id not in self._other_readers:
+            self._other_readers[group_id] = self._find_other_readers(group_id)
+        return self._other_readers[group_id]
+
+    def _find_other_readers(self, group_id: str | None) -> str:
         groups, queues = list(filter(self._is_read_by, self._cluster.groups)), self._reading_queues()
         readers = [*groups, *queues]
         if group_id is not None and readers.count(group_id) > 1:
-            message = "a consumer group and a share group have this name, so both process the resent records"
-            pitfalls.warn("resend-reaches-others", f"group {group_id!r}", message, count=0)
+            return f"both the consumer group and the share group {group_id!r} would process the records"
         others = [name for name in readers if name != group_id]
         if len(others) <= (group_id is None):  # a sole reader is the group that failed
-            return
+            return ""
         if group_id is None or self._is_compacted:
-            reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
-            effect = f"All of them receive the resent records, because {reason}"
-        else:
-            others = [name for name in self._without_runners(groups, queues) if name != group_id]
-            if not others:
-                return
-            effect = (
-                f"The resent records are for group {group_id!r}. streamlog's consumers skip them in other groups, "
-                f"but a Kafka client must check the header {GROUP!r}, or it processes them twice"
+            reason = "it is compacted" if self._is_compacted else "the letters name no group"
+            names = ", ".join(map(repr, others))
+            return f"{names} would also process the records in topic {self._topic!r}, because {reason}"
+        if others := [name for name in self._without_runners(groups, queues) if name != group_id]:
+            message = (
+                "topic %r is also read by %s. The resent records are for group %r. streamlog's consumers skip them "
+                "in other groups, but a Kafka client must check the header %r"
             )
-        subject = f"topic {self._topic!r} is also read by {', '.join(map(repr, others))}"
-        pitfalls.warn("resend-reaches-others", subject, effect, count=0)
+            _log.log(WARNING, message, self._topic, ", ".join(map(repr, others)), group_id, GROUP)
+        return ""
 
     def _without_runners(self, groups: list[str], queues: list[str]) -> list[str]:
         """Return the groups and queues that are not known to skip the copies for other groups."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from functools import lru_cache
@@ -13,17 +14,21 @@ from streamlog.files.column_types import NATIVE_HEADER
 from streamlog.record import Record
 from streamlog.values.described_values import split_window
 from streamlog.values.descriptions import Encoding
-from streamlog.values.keys import unquoted
+from streamlog.values.keys import NULL_KEY, unquoted
 from streamlog.values.shapes import TypeShape
 from streamlog.values.times import EPOCH
 
 VALUE_SCHEMA: Final = "streamlog.value-schema"
 KEY_VERSIONS: Final = "streamlog.key-versions"
 KEY_SCHEMA: Final = "streamlog.key-schema"
+OPERATION: Final = "_op"
+"""The field that marks each change in the history of a table, and the header of a record that has been given it."""
 SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_SCHEMA, NATIVE_HEADER)
 """The headers that describe types, and so never become columns."""
 WINDOW: Final = ("window_start", "window_end")
 """The columns for the window of a key."""
+_BINARY: Final = re.compile("[\x00-\x08\x0e-\x1a\udc80-\udcff]")
+"""Matches invalid UTF-8, and the control characters that are neither whitespace nor separators."""
 
 
 class ValueSchema(msgspec.Struct, frozen=True):
@@ -79,6 +84,8 @@ class KeyVersions(msgspec.Struct, frozen=True):
     """The key in each version that holds it exactly, oldest first, and then any other spellings."""
     added: list[str] = []
     """The fields that distinguish it from all keys of another version."""
+    canonical: str = ""
+    """The first spelling with times in UTC and without trailing zeros, if its schema does not fix those."""
 
 
 @lru_cache(256)
@@ -109,6 +116,13 @@ def key_schema(record: Record) -> KeySchema:
     return schema
 
 
+def with_key_schema(record: Record, **changes: Any) -> Record:
+    """Return a record whose key's schema has other attributes."""
+    schema = msgspec.json.encode(msgspec.structs.replace(key_schema(record), **changes))
+    headers = [header for header in record.headers if header[0] != KEY_SCHEMA]
+    return msgspec.structs.replace(record, headers=(*headers, (KEY_SCHEMA, schema)))
+
+
 def key_versions(record: Record) -> KeyVersions | None:
     """Return the versions of a record's key, or None if it has only one or a transform has replaced it."""
     for name, content in record.headers:
@@ -123,6 +137,21 @@ def with_key_versions(record: Record, key: bytes, versions: KeyVersions) -> Reco
     headers = [header for header in record.headers if header[0] != KEY_VERSIONS]
     headers.append((KEY_VERSIONS, msgspec.json.encode(versions)))
     return msgspec.structs.replace(record, key=key, headers=tuple(headers))
+
+
+def plain_key(record: Record, is_canonical: bool) -> bytes:
+    """Return a record's key without quotes, in the oldest version of its schema that holds it."""
+    versions = key_versions(record) if record.headers else None
+    if versions is None:
+        return unquoted(record.key)
+    return unquoted(((is_canonical and versions.canonical) or versions.spellings[0]).encode())
+
+
+def has_binary_key(record: Record) -> bool:
+    """Return whether a record's key is not text. The NULL group of a view counts as text, also with a window."""
+    if not isinstance(record.key, bytes) or record.key[:2] in (NULL_KEY, NULL_KEY + b"@"):
+        return False
+    return bool(_BINARY.search(record.key.decode(errors="surrogateescape"))) and not key_versions(record)
 
 
 def key_spellings(record: Record) -> list[str]:

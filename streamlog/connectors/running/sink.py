@@ -8,10 +8,13 @@ from typing import Any, Protocol
 import msgspec
 
 from streamlog.client.groups.worker import check_finished
+from streamlog.connectors.running.refusals import Refused
 from streamlog.files.source_tables import SourceTable
-from streamlog.record import Record
+from streamlog.record import Record, TopicPartition
 
 Batches = Iterator[list[Record] | None]
+Repeated = Callable[[list[Record], Callable[[Record], str]], list[Record]]
+"""Returns the records whose key occurs earlier in the topics. The second argument names each record's target."""
 
 
 class Written(Protocol):
@@ -19,6 +22,16 @@ class Written(Protocol):
 
     def __call__(self, *, positions: Mapping[str, int] | None = None) -> Batches:
         """Yield the records before the sink's present `positions`, or by default before those at its start."""
+
+
+class CurrentRows(Protocol):
+    """The rows with which a sink replaces its files. `TableExport` documents the methods."""
+
+    def start(self, positions: Mapping[str, int]) -> list[tuple[str, TopicPartition, int]]: ...
+
+    def rows(self, tp: TopicPartition, start: int, end: int) -> Iterator[list[Record]]: ...
+
+    def without(self, records: list[Record], error: Refused, are_new: bool) -> list[Record]: ...
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
@@ -45,23 +58,21 @@ class Sink:
     may_replace_events = False
     """Whether the sink keeps one row or document per key, although the user has not asked for that."""
     only_appends = False
-    """Whether the target keeps every version of a row."""
+    """Whether the target consists of files. The sink then has the members that `table_export.py` uses."""
     keeps_rows = False
     """Whether the target has the latest row of each key, until a tombstone deletes it."""
-    reports_recreated_topics = False
-    """Whether to warn of a recreated topic, although the target has no positions that would reveal it."""
-    omits_keys = False
-    """Whether the target has only the values of records by default."""
-    include_keys: bool | None = None
-    """Whether the user has asked such a sink for keys, or None if there was no choice."""
-    has_named_format = False
-    """Whether the user has given the format of such a sink, which otherwise follows the name of its target."""
+    checks_topic_ids = False
+    """Whether to stop at a topic that was deleted and created again."""
+    appends = False
+    """Whether the user has allowed the target to keep rows that its topics no longer have."""
     stops_at_misfits = False
     """Whether a rejected record would stop the connector. The connector sets this."""
+    has_partitions = True
+    """Whether a topic has several partitions, so that a key may be in more than one. The connector sets this."""
     creates_tables = False
     """Whether the sink implements `create_table`."""
     omits_unknown_fields = False
-    """Whether to leave out a field whose column cannot be added, instead of failing. `parse_logs` sets this."""
+    """Whether records are parsed log lines, which need fewer columns. See `missing_columns.py`."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
@@ -81,11 +92,20 @@ class Sink:
     count_other_rows: Callable[[Batches], Mapping[str, int]]
     """Return, by table, the number of rows that none of these records identifies, unless it is 0."""
 
+    row_counts: dict[str, int]
+    """The number of rows of a table in the files, by place. `positions` reads them, and each write stores them."""
+    obstacle_to_replacing: Callable[[str], str | None]
+    """Return the reason why the files of a topic must not be replaced, if any."""
+    replace: Callable[[CurrentRows, Mapping[str, int]], None]
+    """Replace the files of a topic with its rows before these positions, and store the positions."""
+    is_table: Callable[[str], bool] = staticmethod(lambda topic: False)
+    """Return whether a topic is a table. The connector sets this."""
+
     def prepare(self, connector: str, written: Written) -> None:
         """Correct the stored positions before they are read. `written` rereads the records before them."""
 
-    def expect_untyped_decimals(self, fields: set[str]) -> None:
-        """Note the decimal fields that arrive as strings, because their class gives them no column type."""
+    def expect_key_fields(self, topic: str) -> None:
+        """Note a topic whose keys an import has taken from the fields of its values."""
 
     def column_kinds(self, record: Record) -> Mapping[str, str]:
         """Return the columns that a record's target has, by their names in lower case.
@@ -107,7 +127,7 @@ class Sink:
         return [column.name for column in table.added]
 
     def create_table(self, example: Record) -> None:
-        """Create the table for a row without writing it, or else add its columns that have defaults."""
+        """Create the table for a row without writing it, or else add the columns that it lacks."""
 
     def check_target(self) -> None:
         """Warn if the target has lost records before `positions`. This is not called after a reset."""
@@ -121,20 +141,12 @@ class Sink:
     def check_written_records(self, connector: str, batches: Batches) -> None:
         """Inspect the records before `positions`. They are read on demand; `None` represents deleted ones."""
 
-    def remedy_for_replacing(self, record: Record) -> str | None:
-        """Return the advice for a written record whose key was written before, or `None` if none is needed."""
-        return None
+    def replacing(self, records: list[Record], repeated: Repeated) -> Iterator[tuple[Record, str]]:
+        """Yield the keyed records that would replace an earlier one, each with advice. See `may_replace_events`."""
+        return iter(())
 
-    def has_appended_rows(self, places: list[str]) -> bool:
-        """Return whether the target has rows from these places that no later record can replace."""
-        return self.only_appends
-
-    def has_key_as_text(self, record: Record) -> bool:
-        """Return whether the target has the key of a written record as text."""
-        return self.stores_keys_as_text
-
-    def loses_key(self, record: Record) -> bool:
-        """Return whether a written record's row lacks its key, although the user has not asked for that."""
+    def has_rows(self, places: list[str]) -> bool:
+        """Return whether the target has rows from these places."""
         return False
 
     def row_fields(self, record: Record) -> list[str] | None:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,17 +35,17 @@ from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.record_sizes import any_size
 from streamlog.client.services.sql_exports import SqlExport, sql_export
 from streamlog.client.services.timelines import Timelines
-from streamlog.connectors.running.appended_rows import AppendedRows
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
-from streamlog.connectors.running.recreated_topics import IDLE_MS, RecreatedTopics
+from streamlog.connectors.running.key_forms import KeyForms
+from streamlog.connectors.running.recreated_topics import RecreatedTopics
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
-from streamlog.connectors.running.replaced_rows import ReplacedRows, row_id
+from streamlog.connectors.running.replaced_rows import ReplacedRows, is_table, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
 from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.connectors.running.sink_readings import SinkReadings
-from streamlog.connectors.running.written_keys import WrittenKeys
+from streamlog.connectors.running.table_export import TableExport
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING
@@ -75,6 +76,9 @@ HELD_MS_MAX: Final = 2_000
 """The time for which such a batch waits at the end of the topics."""
 TABLES_CHECK_MS: Final = 1_000
 """The interval at which an idle sink looks for source tables that have no records."""
+REPLACE_MS: Final = 5_000
+REPLACE_PAUSES: Final = 9
+"""The shortest interval at which files are replaced, and its ratio to the time that a replacement takes."""
 FINISH_MS_MAX: Final = 1_000
 """The time for which a finite run reads on after the ends that its partitions had."""
 
@@ -100,11 +104,9 @@ class SinkConnector(Connector):
         self._start_batch = start_batch
         self._consumer: Consumer | None = None
         self._sql: SqlExport | None = None
-        self._appended_rows: list[AppendedRows] = []
-        self._written_keys: WrittenKeys | None = None
-        self._recreated = RecreatedTopics(self, self._sink, self._has_started)
-        self._written_ms: int | None = None
-        """The time of the latest write."""
+        self._export: TableExport | None = None
+        self._replace_due_ms: int | None = None
+        """The time at which the outdated files of a table are replaced."""
         self._tables_due_ms = 0
         self._cancellation = Cancellation()
         self._group_id = SINK_PREFIX + name
@@ -113,10 +115,20 @@ class SinkConnector(Connector):
         self._history = OffsetHistory(cluster, self._group_id)
         self._timelines = Timelines(cluster)
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
-        self._replaced_rows = ReplacedRows(cluster, topics, self._sink, self.refusals.is_passthrough)
+        self._recreated = RecreatedTopics(self, self._sink, self._positions, self._has_started)
         self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
+        self._replaced_rows = ReplacedRows(cluster, self._sink, self._records)
+        self._sink.is_table = partial(is_table, cluster)
         readings = SinkReadings(cluster, name, self._has_started)
-        self._conversion = SinkConversion(cluster, self._sink, given, self.refusals, readings)
+        self._conversion = SinkConversion(
+            cluster,
+            self._sink,
+            given,
+            self.refusals,
+            readings,
+            KeyForms(cluster, name),
+            options.schema_registry_url,
+        )
         self._has_checked_start = False
         self._awaited = [topic for topic in topics if topic not in cluster.topics]
         """The topics that a source of the same worker has yet to create."""
@@ -159,7 +171,7 @@ class SinkConnector(Connector):
 
     def _has_started(self, topic: str) -> bool:
         if self._sink.keeps_positions:
-            return self._positions.has_started(topic)
+            return bool(self._positions.of_topic(topic))
         commits = committed_with_metadata(self._group(), None)
         return any(
             tp.topic == topic and not commit.metadata.startswith(START) for tp, commit in commits.items()
@@ -191,19 +203,37 @@ class SinkConnector(Connector):
         self._has_checked_start = False
         self._sql = sql_export(self.cluster, self.topics)
         self._cancellation = Cancellation()
-        self._prepare_export(self._sql)
+        if self._sql is not None:
+            self._cancellation.run(self._sql.start_queries)
         for topic in self.topics if self._sink.keeps_rows else ():
             check_rows_can_expire(self.cluster, topic, f"connector {self.name!r}")
-        with closing(self._sink), ExitStack() as stack:
+        with (
+            closing(self._sink),
+            closing(self._replaced_rows),
+            closing(self._conversion),
+            ExitStack() as stack,
+        ):
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)
                 stack.callback(self._history.save)
                 self._records.check_start(self._group().offsets().__contains__)
-                self._recreated.check_ids(self.topics, has_written=False)
+                self._recreated.check(self.topics, will_write=False)
                 self._conversion.start(self.topics)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
                 letters = stack.enter_context(internal_producer(self.cluster, **any_size(self.cluster)))
+            if self._sink.only_appends:
+                refuse = partial(self._refuse, letters, stage=PUT)
+                self._export = TableExport(
+                    self.cluster,
+                    self._sink,
+                    self._records,
+                    self._positions,
+                    self._conversion.identities,
+                    refuse,
+                )
+                self._replace_due_ms = None
+                stack.callback(self._export.close)
             self._consumer = stack.enter_context(
                 self._group().consumer(
                     enable_auto_commit=False,
@@ -223,28 +253,6 @@ class SinkConnector(Connector):
         else:
             self._discard_buffered(partitions)
         hold_tables(self.cluster, self._group(), self._consumer, partitions)
-
-    def _prepare_export(self, sql: SqlExport | None) -> None:
-        """Start the queries that feed the topics, and check that the target can hold their tables."""
-        sink = self._sink
-        is_transformed = self._options.transform is not None
-        if sql is not None:
-            self._cancellation.run(sql.start_queries)
-            if sink.omits_keys and sink.include_keys is None and not is_transformed:
-                sql.check_key_columns()
-        tables = sql.tables() if sql is not None and sink.only_appends else {}
-        if sink.only_appends:
-            self._appended_rows = [
-                AppendedRows(self.cluster, topic, tables.get(topic)) for topic in self.topics
-            ]
-        if not isinstance(sink, CustomSink):
-            self._written_keys = WrittenKeys(
-                self.cluster,
-                sink,
-                self.topics,
-                self.topics if is_transformed else tables,
-                {} if sql is None else sql.key_only_columns(),
-            )
 
     def _wait_for_topics(self) -> bool:
         """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
@@ -297,21 +305,53 @@ class SinkConnector(Connector):
                 self._batch = records  # retry only when it has doubled, so that the cost stays linear
                 continue
             if not records:
+                if not self._batch and not self._replace_files(consumer, is_at_end):
+                    continue
                 if not self._batch:
                     with suppress(CommitFailedError):  # no record depends on it
                         self._commit_idle(consumer, has_missed=self.missed > missed)
                     missed = self.missed
                     self._create_missing_tables(consumer, is_at_end)
-                if self._recreated.replaced and (is_at_end or self._is_idle()):
-                    self._recreated.check_end(self._records.batches(only_written=False))
                 if is_at_end:
                     return
                 continue
             self._deliver(consumer, records, letters, may_wait, pacing)
+            if not self._batch:
+                self._replace_files(consumer, is_last_call=False)
         if self._batch and not self._held:  # the caller of `stop` expects the buffered records to be written
             self._write(self._batch, letters)
             self._commit(consumer)
             self.succeed(self._own_count)
+        if self._export is not None and self._export.outdated:
+            self._export.replace(self._positions.offer(consumer, consumer.assignment))
+            self._commit(consumer)
+
+    def _replace_files(self, consumer: Consumer, is_last_call: bool) -> bool:
+        """Replace the outdated files of tables if that is due, and return whether none are left.
+
+        All polled records must have been delivered.
+        """
+        if self._export is None or not self._export.outdated:
+            return True
+        now_ms = self._runtime.clock.monotonic_ms
+        started_ms = now_ms()
+        if not is_last_call and started_ms < (self._replace_due_ms or 0):
+            return False
+        if not is_last_call and (self.is_ending or self._replace_due_ms is None):
+            self._replace_due_ms = started_ms + REPLACE_MS
+            return False
+        try:
+            self._export.replace(self._positions.offer(consumer, consumer.assignment))
+            self._commit(consumer)
+        except Exception as error:
+            self._hold(consumer, self._pause_after(error))
+            self._rewind(consumer, [])
+            return False
+        self.succeed(0)
+        self._refused.clear()
+        self._sent_letters.clear()
+        self._replace_due_ms = now_ms() + max(REPLACE_MS, REPLACE_PAUSES * (now_ms() - started_ms))
+        return True
 
     def _create_missing_tables(self, consumer: Consumer, is_last_call: bool) -> None:
         """Create what a source table has but no record shows, once all records are written."""
@@ -326,12 +366,9 @@ class SinkConnector(Connector):
         if tables.refresh(topics) and self._is_at_end(consumer):
             tables.create_missing()
 
-    def _is_idle(self) -> bool:
-        return (
-            self._written_ms is not None and self._runtime.clock.monotonic_ms() - self._written_ms >= IDLE_MS
-        )
-
     def _commit(self, consumer: Consumer) -> None:
+        if self._export is not None and self._export.outdated:
+            return  # compaction may wait for the group, whose offsets must not pass the stored positions
         if self._sink.keeps_positions:
             self._positions.commit(consumer)
         else:
@@ -426,34 +463,31 @@ class SinkConnector(Connector):
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         own = records_for(self._group_id, records)
         self._own_count = len(own)
+        self._recreated.check(map(attrgetter("topic"), own), will_write=True)
         self._conversion.start_batch(own)
         if self._start_batch is not None:
             self._start_batch(own)
         made, originals, undecodable, failed = self._conversion.converted(own, self._sql)
         self._refuse(letters, undecodable, CONVERSION)
         self._refuse(letters, failed, TRANSFORMATION)
+        if self._export is not None:
+            made = self._export.on_batch(own, made, originals)
+            if outdated := self._export.outdated:
+                kept = [at for at, original in enumerate(originals) if original.topic not in outdated]
+                made, originals = [made[at] for at in kept], [originals[at] for at in kept]
+                if not (records := [record for record in records if record.topic not in outdated]):
+                    return True
         if self._sink.keeps_positions:
             return self._write_with_positions(records, made, originals, letters, may_wait)
         if made:
+            self._replaced_rows.check(made, originals)
             try:
                 places = self._origins(originals) if self._sink.uses_places else []
                 self._sink.write_from(list(made), places)  # a function may modify its argument
             except Refused as error:
                 refused = _with_originals(error, made, originals)
                 self._refuse(letters, refused, PUT, zip(originals, made, strict=True))
-            else:
-                self._on_written(made, originals)
         return True
-
-    def _on_written(self, made: list[Record], originals: list[Record]) -> None:
-        """Check whether the target still equals the topics."""
-        self._written_ms = self._runtime.clock.monotonic_ms()
-        self._recreated.check_ids((record.topic for record in originals), has_written=True)
-        self._replaced_rows.on_written(made)
-        for table in self._appended_rows:
-            table.on_written(originals)
-        if self._written_keys is not None:
-            self._written_keys.on_written(made, originals)
 
     def _write_with_positions(
         self,
@@ -467,6 +501,7 @@ class SinkConnector(Connector):
         # The batch has all polled records. The positions are also past any transaction markers that follow them.
         partitions = [TopicPartition(*place) for place in dict.fromkeys(map(_partition_of, records))]
         positions = self._positions.offer(self._consumer, partitions)
+        self._replaced_rows.check(made, originals)
         while True:
             try:
                 needed = self._sink.select(made, originals, positions)
@@ -474,7 +509,6 @@ class SinkConnector(Connector):
                     self._sink.write(needed, positions)
                 elif not self._sink.write_if_complete(needed, positions):
                     return False
-                self._on_written(made, originals)
                 return True
             except Refused as error:
                 refused = _with_originals(error, made, originals)
@@ -560,7 +594,10 @@ class SinkConnector(Connector):
         assert self._consumer is not None
         self._discard_buffered(partitions)
         self._sink.prepare(self.name, self._records.batches)
+        self._sink.has_partitions = any(len(self.cluster.topic(topic)) > 1 for topic in self.topics)
         self._positions.load()
+        if self._export is not None:
+            self._export.restart()
         self._conversion.start(self.topics)
         self._sink.check_written_records(self.name, self._records.batches())
         commits = committed_with_metadata(self._group(), partitions)
@@ -571,13 +608,9 @@ class SinkConnector(Connector):
             if not resets:
                 self._sink.check_target()
             self._has_checked_start = True
-        if partitions and not isinstance(self._sink, CustomSink):
-            # A mirror gives its topics new IDs, and resets their sinks.
-            moved = {tp.topic for tp, commit in commits.items() if commit.metadata.startswith(RESET)}
-            started = {tp.topic for tp in partitions if self._positions.stored_offset(tp)}
-            if topics := list(filter(self._has_started, {tp.topic for tp in partitions} - moved - started)):
-                self._recreated.check_start(topics, self._sink.positions())
-                self._positions.load()  # the sink fences other workers by the positions that it read last
+        # A mirror gives its topics new IDs, and resets their sinks.
+        moved = {tp.topic for tp, commit in commits.items() if commit.metadata.startswith(RESET)}
+        self._recreated.check({tp.topic for tp in partitions} - moved, will_write=False)
         self._positions.resume(self._consumer, partitions, commits)
 
     def _prepared(self, polled: list[Record]) -> list[Record]:

@@ -6,18 +6,22 @@ function:       the formats of handles          --> predicate, transform
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 
 from streamlog.client.record_serdes import bound_deserializer, declared_deserializers, record_deserializer
-from streamlog.client.services.schema_presence import may_have_schemas
+from streamlog.client.services.schema_presence import has_remote_registry, may_have_schemas
 from streamlog.connectors.running.copied_tables import CopiedTables
 from streamlog.connectors.running.decided_records import with_decided_types
 from streamlog.connectors.running.described_records import DescribedRecords
 from streamlog.connectors.running.key_layouts import KeyLayouts
+from streamlog.connectors.running.schema_headers import plain_key
 from streamlog.connectors.running.sink import CustomSink, Sink
 from streamlog.errors import DeserializationError
 
@@ -25,10 +29,15 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.handles import Handle
     from streamlog.client.services.sql_exports import SqlExport
+    from streamlog.connectors.running.key_forms import KeyForms
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal, Refusals
     from streamlog.connectors.running.sink_readings import SinkReadings
     from streamlog.record import Record
+    from streamlog.schemas.registry import Registry
+    from streamlog.schemas.remote import RemoteRegistry
+
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
 
 class Converted(NamedTuple):
@@ -52,13 +61,19 @@ class SinkConversion:
         topics: list[str | Handle],
         refusals: Refusals,
         readings: SinkReadings,
+        forms: KeyForms,
+        registry_url: str | None,
     ) -> None:
         self._cluster = cluster
         self._sink = sink
         self._refusals = refusals
         self._readings = readings
         sink.stops_at_misfits = refusals.policy.stops(ValueError("a value does not fit its column"))
-        self._key_layouts = KeyLayouts(cluster)
+        self._forms = forms
+        self._key_layouts = KeyLayouts(forms)
+        self._registry_url = None if has_remote_registry(cluster) else registry_url
+        self._named_registry: Registry | None = None
+        self._key_scales: dict[Registry, KeyScales] = {}
         self.tables = CopiedTables(cluster, sink)
         self._described: dict[str, DescribedRecords] = {}
         takes_objects = isinstance(sink, CustomSink) and sink.reads is None
@@ -72,11 +87,11 @@ class SinkConversion:
     def _uses_descriptions(self) -> bool:
         return self._sink.reads is not None and not isinstance(self._sink, CustomSink)
 
-    @cached_property
-    def _key_scales(self) -> KeyScales:
-        from streamlog.connectors.running.key_scales import KeyScales
-
-        return KeyScales(self._cluster)
+    def close(self) -> None:
+        """Release connections. The conversion may be used again."""
+        if self._named_registry is not None:
+            cast("RemoteRegistry", self._named_registry).close()
+        self._named_registry = None
 
     def start(self, topics: list[str]) -> None:
         """Choose how to read the topics, before the sink stores a position."""
@@ -107,7 +122,24 @@ class SinkConversion:
             for topic, described in self._described.items():
                 described.check_batch([record for record in originals if record.topic == topic])
             records, originals = _each(self._with_description, originals, undecodable, records, arguments)
+        if self._uses_descriptions:
+            records = _in_utf8(records)
         return Converted(records, originals, undecodable, failed)
+
+    def identities(self, records: list[Record]) -> list[bytes | None]:
+        """Return a value for each record's key that is equal for all its spellings."""
+        keys = [record.key for record in records]
+        if not any(
+            key and (key[0] in b'\0{"' or record.headers) for key, record in zip(keys, records, strict=True)
+        ):
+            return keys
+        decoded = originals = [msgspec.structs.replace(record, value=None) for record in records]
+        indexes = {id(record): at for at, record in enumerate(originals)}
+        if self._registry_url or may_have_schemas(self._cluster):
+            decoded, originals = self._without_schemas(originals, "json", [])
+        for record, original in zip(self._key_layouts.aligned(decoded), originals, strict=True):
+            keys[indexes[id(original)]] = None if record.key is None else plain_key(record, is_canonical=True)
+        return keys
 
     def _decoded(
         self, records: list[Record], sql: SqlExport | None, refused: list[Refusal]
@@ -117,10 +149,8 @@ class SinkConversion:
             return _each(self._deserialized, records, refused)
         reads = self._sink.reads
         decoded = originals = records
-        if reads in ("json", "columns") and may_have_schemas(self._cluster):
-            from streamlog.connectors.running.registered_records import decoded_records
-
-            decoded, originals = decoded_records(self._cluster, records, reads, refused, self._key_scales)
+        if reads in ("json", "columns") and (self._registry_url or may_have_schemas(self._cluster)):
+            decoded, originals = self._without_schemas(records, reads, refused)
         decoded = self.tables.completed(decoded)
         if reads == "columns":
             decoded = with_decided_types(self._cluster, decoded)
@@ -128,6 +158,33 @@ class SinkConversion:
             decoded = sql.with_types(decoded)
         if self._sink.stores_keys_as_text:
             decoded = self._key_layouts.aligned(decoded)
+        self._forms.save()
+        return decoded, originals
+
+    def _without_schemas(
+        self, records: list[Record], reads: str, refused: list[Refusal]
+    ) -> tuple[list[Record], list[Record]]:
+        """Decode registered data with the registry of each topic."""
+        from streamlog.connectors.running.key_scales import KeyScales
+        from streamlog.connectors.running.registered_records import decoded_records
+        from streamlog.schemas.opening import remote_registry
+        from streamlog.schemas.registry import registry_of
+
+        own = registry_of(self._cluster)
+        if self._registry_url and self._named_registry is None:
+            self._named_registry = remote_registry({"schema_registry_url": self._registry_url})
+        decoded: list[Record] = []
+        originals: list[Record] = []
+        for topic, run in (
+            groupby(records, attrgetter("topic")) if self._named_registry else [("", iter(records))]
+        ):
+            registry = self._named_registry or own
+            if registry is not own and any(own.latest(f"{topic}-{part}") for part in ("key", "value")):
+                registry = own
+            scales = self._key_scales.setdefault(registry, KeyScales(self._forms, registry))
+            converted, kept = decoded_records(registry, list(run), reads, refused, scales)
+            decoded += converted
+            originals += kept
         return decoded, originals
 
     def _deserialized(self, record: Record) -> Record:
@@ -140,11 +197,12 @@ class SinkConversion:
         self._described = {
             topic: known[topic]
             if topic in known and known[topic].description == now
-            else DescribedRecords(now, self._sink.omits_keys)
+            else DescribedRecords(now)
             for topic, now in self._readings.current({record.topic for record in polled}).items()
         }
-        for described in self._described.values():
-            self._sink.expect_untyped_decimals(described.untyped_decimals)
+        for topic, described in self._described.items():
+            if described.description.key_columns:
+                self._sink.expect_key_fields(topic)
         return any(described.changes_records for described in self._described.values())
 
     def _with_description(self, stored: Record, record: Record, argument: Record) -> Record:
@@ -165,3 +223,25 @@ def _each(
         except DeserializationError as error:
             refused.append((arguments[0], error))
     return results, kept
+
+
+def _in_utf8(records: list[Record]) -> list[Record]:
+    """Escape the bytes of values that are not UTF-8, as SQL shows them. JSON with such bytes remains JSON."""
+    with suppress(UnicodeDecodeError, TypeError):  # a transform may have returned a string
+        b"\n".join([record.value or b"" for record in records]).decode()
+        return records
+    return [
+        msgspec.structs.replace(record, value=_escaped(record.value))
+        if isinstance(record.value, bytes)
+        else record
+        for record in records
+    ]
+
+
+def _escaped(value: bytes) -> bytes:
+    text = value.decode("utf-8", "surrogateescape")
+    document = _UNDECODED.sub(lambda match: rf"\\x{ord(match[0]) & 0xFF:02x}", text).encode()
+    with suppress(msgspec.DecodeError, RecursionError):
+        msgspec.json.decode(document, type=msgspec.Raw)
+        return document
+    return value.decode("utf-8", "backslashreplace").encode()

@@ -1,4 +1,4 @@
-"""Reread a sink's topics, and warn of the records that they lost before the sink read them."""
+"""Reread a sink's topics, and report the records that they lost before the sink read them."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.consumer_group import SINK_PREFIX
+from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.running.sink_positions import current_positions
-from streamlog.errors import IllegalStateError
+from streamlog.errors import ConnectorError, IllegalStateError
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
@@ -36,7 +38,8 @@ class SinkHistory:
         self._connector = connector
         self._cluster = connector.cluster
         self._stored_offset = stored_offset
-        self._prepare = prepare
+        self.prepare = prepare
+        self.topics = connector.topics
 
     def batches(
         self, only_written: bool = True, *, positions: Mapping[str, int] | None = None
@@ -53,9 +56,23 @@ class SinkHistory:
                 if end and consumer.beginning_offsets([tp])[tp]:
                     yield None
                 if only_written:
-                    yield from map(self._prepare, self._read(consumer, tp, end))
+                    yield from map(self.prepare, self._read(consumer, tp, end))
                 while not (only_written or engine_of(consumer).ends.stop_at({tp: end})):
-                    yield self._prepare(self._poll(consumer))
+                    yield self.prepare(self._poll(consumer))
+
+    def stored(self, tp: TopicPartition, start: int = 0, end: int | None = None) -> Iterator[list[Record]]:
+        """Yield the unconverted records that a partition still has from `start` to `end`, or to its present end."""
+        with self._consumer() as consumer:
+            consumer.assign([tp])
+            consumer.seek(tp, max(start, consumer.beginning_offsets([tp])[tp]))
+            last = consumer.end_offsets([tp])[tp]
+            end = last if end is None else min(end, last)
+            while (
+                consumer.position(tp) < end
+            ):  # also while the connector stops, since its last write needs them
+                polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
+                own = records_for(SINK_PREFIX + self._connector.name, polled)
+                yield [record for record in own if record.offset < end]
 
     def check_start(self, has_position: Callable[[TopicPartition], object]) -> None:
         """Warn of each topic that is new to the sink, and whose first records have been deleted."""
@@ -69,16 +86,16 @@ class SinkHistory:
                 pitfalls.warn("sink-starts-late", subject, message, count=0)
 
     def check_tombstones(self, sink: Sink) -> None:
-        """Warn if the sink has rows whose tombstones were removed while it was stopped."""
-        if not hasattr(sink, "count_other_rows") or pitfalls.is_ignored("sink-missed-deletes"):
+        """Raise `ConnectorError` if the sink has rows whose tombstones were removed while it was stopped."""
+        if sink.appends or not hasattr(sink, "count_other_rows"):
             return
         if any(map(self._may_have_missed_tombstones, self._connector.topics)):
             for table, count in sink.count_other_rows(self.batches(only_written=False)).items():
-                message = (
-                    f"it has {plural(count, 'row')} whose key is not in the topic. The sink was stopped for longer "
-                    "than delete.retention.ms, so compaction may have removed tombstones before they were read"
+                raise ConnectorError(
+                    f"table {table!r} has {plural(count, 'row')} whose key is not in the topic. The sink was stopped "
+                    "for longer than delete.retention.ms, so compaction may have removed tombstones before they were "
+                    "read. Drop the table to have it written again, or keep those rows with --append (append=True)"
                 )
-                pitfalls.warn("sink-missed-deletes", f"table {table!r}", message, count=0)
 
     def _may_have_missed_tombstones(self, topic: str) -> bool:
         offsets = {tp: offset for tp in self._partitions(topic) if (offset := self._stored_offset(tp))}

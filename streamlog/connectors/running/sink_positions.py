@@ -64,6 +64,11 @@ class Position(msgspec.Struct, frozen=True):
     """The timeline before `timeline`."""
 
     @property
+    def partition(self) -> TopicPartition:
+        topic, _, number = self.place.split(" ")[1].rpartition("-")
+        return TopicPartition(topic, int(number))
+
+    @property
     def key(self) -> str:
         return ".".join(
             str(part) for part in (self.place, self.generation, self.timeline, self.parent) if part
@@ -158,18 +163,19 @@ class SinkPositions:
 
     def stored_offset(self, tp: TopicPartition) -> int:
         """Return a partition's offset as of the last `load`, or 0."""
-        stored = self._stored.get(self._place(tp))
+        stored = self._stored.get(self.place(tp))
         return 0 if stored is None else stored.offset
 
-    def has_started(self, topic: str) -> bool:
-        """Return whether the target had a position in a topic of this name at the last `load`, or has one now."""
-        return any(
-            place.rpartition(" ")[0].rpartition("-")[0] == f"{self._name} {topic}" for place in self._stored
-        )
+    def of_topic(self, topic: str) -> list[Position]:
+        """Return the positions in all topics of this name, as of the last call of `load` or `keys`."""
+        prefix = f"{self._name} {topic}"
+        return [
+            at for at in self._stored.values() if at.place.rpartition(" ")[0].rpartition("-")[0] == prefix
+        ]
 
     def keys(self, offsets: Mapping[TopicPartition, int]) -> dict[str, int]:
         """Return offsets by position key. Each partition must have a commit with a mark, or have been reset."""
-        places = {tp: self._place(tp) for tp in offsets}
+        places = {tp: self.place(tp) for tp in offsets}
         new = {tp: place for tp, place in places.items() if place not in self._stored}
         is_registered = bool(new) and self._register(new.values())
         for tp, place in new.items():
@@ -193,7 +199,7 @@ class SinkPositions:
         rewound = {}
         branches = {}
         for tp in partitions:
-            place = self._place(tp)
+            place = self.place(tp)
             commit = commits.get(tp)
             state, offset = self._recovery(tp, commit, marks.get(tp), firsts[tp], ends[tp])
             # The consumer starts before the commit if an unclean election has truncated the log since.
@@ -231,7 +237,7 @@ class SinkPositions:
         """Return a partition's state, and the offset from which to deliver it."""
         if commit is not None and commit.metadata.startswith(RESET):
             return Recovery.RESET, self._reset_offset(tp, commit)
-        stored = self._stored.get(self._place(tp))
+        stored = self._stored.get(self.place(tp))
         committed = first if commit is None else commit.offset
         if stored is None:
             return Recovery.NEW, min(committed, first)  # the consumer reports a gap before `first`
@@ -242,7 +248,7 @@ class SinkPositions:
 
     def _has_new_timeline(self, tp: TopicPartition) -> bool:
         """Return whether the topic was restored since its key was created, even if no record was lost."""
-        stored = self._stored.get(self._place(tp))
+        stored = self._stored.get(self.place(tp))
         return stored is not None and self._latest_timelines(tp)[0] not in ("", stored.timeline)
 
     def offer(self, consumer: Consumer, partitions: Collection[TopicPartition]) -> dict[str, int]:
@@ -256,8 +262,8 @@ class SinkPositions:
         raised = {}
         for tp, end in offsets.items():
             place, offset, mark = self._commits[tp]
-            if place != self._place(tp):  # the topic was recreated
-                place = self._place(tp)
+            if place != self.place(tp):  # the topic was recreated
+                place = self.place(tp)
                 offset = 0
                 mark = 0
             raised[tp] = OffsetAndMetadata(offset)
@@ -297,7 +303,7 @@ class SinkPositions:
     ) -> dict[TopicPartition, int]:
         """Return the known marks. The mark is 0 if the cluster is older than the first use of a stored key."""
         marks = {tp: mark for tp, commit in commits.items() if (mark := _mark_of(commit)) is not None}
-        unmarked = {tp: self._stored.get(self._place(tp)) for tp in partitions if tp not in marks}
+        unmarked = {tp: self._stored.get(self.place(tp)) for tp in partitions if tp not in marks}
         places = {tp: stored.place for tp, stored in unmarked.items() if stored and stored.generation}
         with suppress(AuthorizationError):
             registered = latest_values(self._cluster) if places else {}
@@ -306,7 +312,7 @@ class SinkPositions:
 
     def _branch(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Store offsets under the keys of a new generation."""
-        old = {tp: self._stored[self._place(tp)] for tp in offsets}
+        old = {tp: self._stored[self.place(tp)] for tp in offsets}
         self._register([stored.place for stored in old.values()])
         # This lets the sink undo an interrupted write under the old keys.
         self._sink.write([], {stored.key: stored.offset for stored in old.values()})
@@ -336,7 +342,7 @@ class SinkPositions:
             count=sum(old - new for old, new in rewound.values()),
         )
 
-    def _place(self, tp: TopicPartition) -> str:
+    def place(self, tp: TopicPartition) -> str:
         """Return the start of a partition's keys. It includes the topic ID, so a recreated topic starts over."""
         return f"{self._name} {tp} {self._cluster.topic(tp.topic).topic_id}"
 

@@ -20,6 +20,7 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import TIMEOUT_MS, description_of
 from streamlog.client.services.flow_registry import end_offset, latest_values, write_values
+from streamlog.connectors.running.key_forms import forms_key
 from streamlog.errors import AuthorizationError
 from streamlog.values.descriptions import Description
 
@@ -78,7 +79,11 @@ class SinkReadings:
 def copy_readings(source: Cluster, target: Cluster, connector: str, topics: Mapping[str, str]) -> None:
     """Give a sink its choices on a mirror's target. `topics` has the name of each topic's copy."""
     stored, present = _stored(source), _stored(target)
-    copies = {_key(connector, copy): stored.get(_key(connector, topic)) for topic, copy in topics.items()}
+    copies = {
+        key(connector, copy): stored.get(key(connector, topic))
+        for topic, copy in topics.items()
+        for key in (_key, forms_key)
+    }
     if missing := {key: value for key, value in copies.items() if value and key not in present}:
         write_values(target, missing, TIMEOUT_MS)
 

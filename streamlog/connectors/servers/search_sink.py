@@ -24,7 +24,7 @@ Source: the `_bulk` API of OpenSearch 3 and Elasticsearch 8, which returns resul
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
 from itertools import chain, repeat
@@ -33,7 +33,6 @@ from urllib.parse import unquote
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.schema_headers import (
     SCHEMA_HEADERS,
@@ -41,6 +40,7 @@ from streamlog.connectors.running.schema_headers import (
     key_spellings,
     value_schema,
 )
+from streamlog.connectors.running.sink import Repeated
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
@@ -155,12 +155,13 @@ def search(
             `{topic}`. A query string such as `?pipeline=NAME` is passed to the server.
         key_ignore: Whether to write one document per record even if it has a key. Data streams require this
             for records with keys. The default is `True` for event stores and declared topics of events.
-            For other topics it is like `False`, but warns if events replace each other.
+            For tables it is `False`. Otherwise the sink stops before a record replaces another, or if the
+            index name has a date.
         timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
         compression: Whether to compress requests with gzip, which helps with distant servers.
         headers: Extra request headers, such as `{"Authorization": "ApiKey ..."}`.
         append: Whether the index is meant to keep the records of a topic that was deleted and created again.
-            Otherwise the sink warns of them.
+            Otherwise the sink stops.
         ssl_ca_location: The file with the CA certificates that verify the server.
         ssl_certificate_location: The client certificate file.
         ssl_key_location: The client's private key file.
@@ -195,13 +196,13 @@ class SearchSink(HttpSink):
         self, client: HttpClient, index: str, key_ignore: bool | None, timestamp: bool, append: bool
     ) -> None:
         self._client = client
-        self.reports_recreated_topics = not append
+        self.checks_topic_ids = True
+        self.appends = append
         self._index = index
         self._key_ignore = key_ignore
         self.keeps_rows = not (append or key_ignore)
         self.stores_keys_as_text = not key_ignore
         self.may_replace_events = key_ignore is None
-        self._warns_about_keys = "%" in index
         self._timestamp = timestamp
         path, _, query = client.target.partition("?")
         self._target = f"{path.rstrip('/')}/_bulk?{RESPONSE_FILTER}" + (f"&{query}" if query else "")
@@ -222,12 +223,14 @@ class SearchSink(HttpSink):
     def row_fields(self, record: Record) -> list[str] | None:
         return None if self._ignores_key(record) or "%" in self._index else []
 
-    def remedy_for_replacing(self, record: Record) -> str | None:
-        if self._ignores_key(record):
-            return None
-        return (
-            "To keep every record, set key_ignore=True. If one document per key is intended, set it to False"
+    def replacing(self, records: list[Record], repeated: Repeated) -> Iterator[tuple[Record, str]]:
+        remedy = (
+            "To keep every record, write to a new index with --key-ignore (key_ignore=True). For one document "
+            "per key, pass --no-key-ignore (key_ignore=False)"
         )
+        keyed = [record for record in records if not self._ignores_key(record)]
+        for record in repeated(keyed, lambda record: self._index or record.topic) if keyed else ():
+            yield record, remedy
 
     # -- documents -------------------------------------------------------------------------------------------
 
@@ -267,14 +270,11 @@ class SearchSink(HttpSink):
             return b'%b%d"}}\n%b%b\n' % (self._create, record.offset, time, fields)
         if not 0 < len(key) <= ID_BYTES_MAX:
             raise ValueError(f"the key has {len(key)} bytes, but a document ID must have 1 to {ID_BYTES_MAX}")
-        if self._warns_about_keys:
-            self._warns_about_keys = False
-            pitfalls.warn(
-                "dated-index-with-keys",
-                f"index {self._index}",
-                "its name contains a date, so a record does not replace or delete its key's document in the "
-                "index of another date",
-                count=0,
+        if self._key_ignore is None and "%" in self._index.replace("%%", ""):
+            raise ConnectorError(
+                f"the name of index {self._index} has a date, so a record would not replace or delete its key's "
+                "document of another date. Remove the date, or pass --key-ignore (key_ignore=True) to keep every "
+                "record, or --no-key-ignore (key_ignore=False) for one document per key and date"
             )
         name, *others = map(msgspec.json.encode, key_spellings(record))
         if record.value is None:
@@ -427,4 +427,4 @@ def _with_key(fields: bytes, key: str) -> bytes:
 
 
 def _text(content: bytes | None) -> str | None:
-    return None if content is None else content.decode("utf-8", "replace")
+    return None if content is None else content.decode("utf-8", "backslashreplace")

@@ -64,7 +64,7 @@ def webhook(
             in logs or errors.
         compression: Whether to compress requests with gzip.
         append: Whether the receiver is meant to keep the records of a topic that was deleted and created again.
-            Otherwise the sink warns of them.
+            Otherwise the sink stops.
         ssl_ca_location: The file with the CA certificates that verify the server.
         ssl_certificate_location: The client certificate file.
         ssl_key_location: The client's private key file.
@@ -100,7 +100,8 @@ class WebhookSink(HttpSink):
     """A sink that sends records in HTTP requests."""
 
     def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool, append: bool) -> None:
-        self.reports_recreated_topics = not append
+        self.checks_topic_ids = True
+        self.appends = append
         self.records_max = batch
         self._client = client
         self._method = method
@@ -170,7 +171,7 @@ def _json(value: bytes | None) -> bytes:
     try:
         _check(value)
     except (msgspec.DecodeError, RecursionError):
-        return msgspec.json.encode(value.decode("utf-8", "replace"))
+        return msgspec.json.encode(value.decode("utf-8", "backslashreplace"))
     return value
 
 

@@ -335,8 +335,6 @@ def add(
         factory = _factory(target, is_source=False)
         own, others = _split_options(name, factory, {}, options)
         subject = factory(target, **own)
-        if factory is sql and "auto_evolve" not in own:
-            subject.evolve_own_tables()
         worker.sink(name, subject, source_topics, **others)
     return subject
 

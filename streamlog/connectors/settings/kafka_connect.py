@@ -20,7 +20,6 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.servers.search_sink import TOPIC_INDEX
 from streamlog.connectors.settings.endpoints import TOPIC, Step
 from streamlog.errors import ConfigError
@@ -53,15 +52,15 @@ def steps_of(name: str, config: Config) -> list[Step]:
         raise _unknown(name, f"connector.class {word!r}", word, known, f"supported: {', '.join(known)}")
     known_options = {**COMMON, **kind.options}
     only = {**ONLY, **kind.only}
-    if word.endswith("Sink"):  # sinks decode registered data by themselves, with the cluster's registry
-        urls = _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
-        known_options |= urls
-        for option in sorted(urls.keys() & config.keys()):
-            message = f"{option} is ignored; the sink uses the cluster's registry"
-            subject = f"the {option.partition('.')[0]} converter of connector {name!r}"
-            pitfalls.warn("converter-registry-ignored", subject, message, count=0)
-        only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     options: dict[str, Any] = {"errors_tolerance": "none"}
+    if word.endswith("Sink"):  # sinks decode registered data by themselves
+        urls = _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
+        known_options |= dict.fromkeys(urls, "schema_registry_url")
+        if len({config[option] for option in urls.keys() & config.keys()}) > 1:
+            raise ConfigError(
+                f"{name}: {' and '.join(urls)} differ; supported: one registry", option=min(urls)
+            )
+        only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     for option, value in config.items():
         if option not in known_options:
             hint = ALTERNATIVES.get(option.partition(".")[0], f"{word} has no such option in streamlog")
@@ -115,7 +114,8 @@ def _file_source(name: str, config: Config) -> list[Step]:
 def _file_sink(name: str, config: Config) -> list[Step]:
     path = os.path.abspath(local_path(_required(name, config, "file"), "file"))
     is_registered = config.get("value.converter", "").rpartition(".")[2].lower() in _REGISTERED
-    return [Step(name, _topics(name, config), path, {"format": "jsonl" if is_registered else "text"})]
+    options = {"format": "jsonl" if is_registered else "text", "include_keys": False, "append": True}
+    return [Step(name, _topics(name, config), path, options)]
 
 
 def _database(name: str, config: Config) -> str:
@@ -166,6 +166,8 @@ def _rows_sink(name: str, config: Config) -> list[Step]:
         options["table"] = table.replace("${topic}", topics[0].removeprefix(TOPIC))
     if config.get("pk.mode", "none") == "none":
         options["transform"] = _without_key
+    elif config["pk.mode"] == "record_key":
+        options["key_ignore"] = False
     return [Step(name, topics, _database(name, config), options)]
 
 
@@ -204,7 +206,7 @@ def _bucket_sink(name: str, config: Config) -> list[Step]:
     place = f"{_required(name, config, 's3.bucket.name')}/{config.get('topics.dir', 'topics')}"
     credentials = f"{key}:{secret}@" if key else ""
     fields = _split(config.get("partition.field.name", ""))
-    options: dict[str, Any] = {"partition_by": fields} if fields else {}
+    options: dict[str, Any] = {"append": True, **({"partition_by": fields} if fields else {})}
     intervals = []
     for option in ("rotate.interval.ms", "rotate.schedule.interval.ms"):
         intervals.append(_typed(config.get(option, "-1")))  # -1 disables the option

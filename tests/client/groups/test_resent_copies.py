@@ -6,7 +6,7 @@ import streamlog
 import streamlog.aio
 from streamlog import Streams, connectors
 from streamlog.client.producing.producer import Producer
-from streamlog.errors import PolicyViolationError
+from streamlog.errors import ConfigError, PolicyViolationError
 from streamlog.testing import Faults, Simulation, read_records
 from tests.client.groups.runners import WAYS, fail, opened, put, run, send, values, warnings
 from tests.support.waiting import until
@@ -182,7 +182,7 @@ def test_other_groups_skip_a_resent_copy(cluster, failing, way, caplog):
     run(way, cluster, counted.append, "revenue")
     run(failing, cluster, retried.append, "mail")
     assert (len(counted), len(retried)) == (4, 4)
-    assert "resend-reaches-others" not in caplog.text
+    assert "is also read by" not in caplog.text
     assert not any(cluster.consumer_group("connect-revenue").lag().values())
 
 
@@ -195,9 +195,21 @@ def test_warning_about_other_readers_leaves_out_sinks(cluster, has_group, caplog
         with cluster.consumer_group("audit", ["orders"]).consumer(stop_at_end=True) as consumer:
             list(consumer)
     connectors.resend(cluster, "dead")
-    named = [text.split(":")[0] for text in warnings(caplog) if "resend-reaches-others" in text]
+    named = [text.split(".")[0] for text in caplog.messages if "is also read by" in text]
     assert named == ["topic 'orders' is also read by 'audit'"] * has_group
     assert run("sink", cluster, id, "revenue").records == 0
+
+
+@pytest.mark.parametrize("to", ["orders", "retries"])
+def test_resend_that_other_groups_would_process_needs_a_destination(cluster, to):
+    cluster.topic("orders").alter_config(cleanup_policy="compact")
+    cluster.create_topic("retries", partitions=2)
+    cluster.topic("orders").write(b"1", key=b"a")
+    run("run", cluster, fail, "mail", dead_letters="dead")
+    run("run", cluster, id, "revenue")
+    with pytest.raises(ConfigError, match=r"nothing was resent: 'connect-revenue'.*--to"):
+        connectors.resend(cluster, "dead", skip=True)
+    assert connectors.resend(cluster, "dead", to=to) == connectors.Resent({to: 1}, 0)
 
 
 def test_table_of_another_application_ignores_a_copy_also_when_it_is_restored(cluster):

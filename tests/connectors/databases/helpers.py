@@ -63,12 +63,10 @@ def send_in_order(cluster, *records: tuple[bytes | None, object]) -> None:
     send(cluster, "t", *records, partition=1)
 
 
-def export(
-    cluster, url: str, *topics: str, table: str | None = None, key=None, auto_evolve=False, **options
-) -> None:
+def export(cluster, url: str, *topics: str, table: str | None = None, auto_evolve=False, **options) -> None:
+    own = {name: options.pop(name) for name in ("key", "key_ignore", "append") if name in options}
     with connectors.Worker(cluster) as worker:
-        sink = connectors.sql(url, table, key=key, auto_evolve=auto_evolve)
-        worker.sink("export", sink, topics, **options)
+        worker.sink("export", connectors.sql(url, table, auto_evolve=auto_evolve, **own), topics, **options)
         worker.run(stop_at_end=True)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from streamlog import connectors
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.databases.helpers import export, run, send_in_order
 
 
@@ -29,7 +29,21 @@ def test_invalid_key_is_rejected(url, key) -> None:
 
 
 @pytest.mark.parametrize("key", ["minuet", "minute", "Minute", "id", "city_id"])
-def test_only_a_misspelled_key_is_reported(cluster, url, caplog, key) -> None:
+def test_only_a_misspelled_key_stops_the_sink(cluster, url, key) -> None:
     send_in_order(cluster, (b"1", {"city": "Ulm", "minute": 1, "paid": True}))
+    if key == "minuet":
+        with pytest.raises(ConnectorError, match="did you mean 'minute'"):
+            export(cluster, url, "t", key=key)
+        run(url, "CREATE TABLE t (minuet TEXT PRIMARY KEY, city TEXT, minute INT, paid BOOLEAN)")
     export(cluster, url, "t", key=key)
-    assert ("key-option-not-a-field" in caplog.text) == (key == "minuet")
+    assert run(url, "SELECT city FROM t") == [("Ulm",)]
+
+
+def test_key_must_be_unique(cluster, url) -> None:
+    run(url, "CREATE TABLE t (id INTEGER PRIMARY KEY, city TEXT)")
+    send_in_order(cluster, *[(None, {"city": "Ulm"})] * 2)
+    with pytest.raises(ConnectorError, match=r"not a unique column.*unique index"):
+        export(cluster, url, "t", key="city", errors_tolerance="all")
+    run(url, "CREATE UNIQUE INDEX cities ON t (city)")
+    export(cluster, url, "t", key="city")
+    assert run(url, "SELECT city FROM t") == [("Ulm",)]

@@ -86,13 +86,14 @@ def test_field_that_is_null_at_first_has_a_column(cluster, url: str, schema) -> 
     assert run(url, "SELECT coupon, tags FROM t ORDER BY id") == [(None, None), ("SPRING", None)]
 
 
-def test_unrepresentable_field_keeps_the_others_and_the_column_type(cluster, url: str, caplog) -> None:
+def test_record_with_an_unrepresentable_time_is_rejected(cluster, url: str) -> None:
     schema = record(ID, field("ends", TIMESTAMP))
     values = [{"id": 1, "ends": 2**63 - 1}, {"id": 2, "ends": 0}]
     send(cluster, "t", *[(None, encoded(cluster, "t-value", schema, value)) for value in values])
-    export(cluster, url, "t")
-    assert run(url, "SELECT id FROM t WHERE ends IS NULL") == [(1,)]
-    assert f"field 'ends' of t-0@0 is {2**63 - 1}" in caplog.text and "become text" not in caplog.text
+    with pytest.raises(ConnectorError, match=f"t-0@0 was rejected.*field 'ends' is {2**63 - 1}"):
+        export(cluster, url, "t")
+    export(cluster, url, "t", errors_tolerance="all")
+    assert run(url, "SELECT id FROM t") == [(2,)]
 
 
 def test_late_version_widens_the_column_and_nan_is_kept(cluster, url: str) -> None:
@@ -165,7 +166,11 @@ def test_integer_key_has_an_integer_column_if_its_size_is_limited(cluster, url: 
 
 
 @pytest.mark.parametrize(("newer", "batch"), [(0, 2), (1, 2), (0, 200), (1, 200)])
-def test_newest_record_of_a_key_in_two_partitions_wins(cluster, url: str, caplog, newer, batch) -> None:
+@pytest.mark.parametrize("keys_max", [0, 100], ids=["on_disk", "in_memory"])
+def test_newest_record_of_a_key_in_two_partitions_wins(
+    cluster, url: str, monkeypatch, newer, batch, keys_max
+) -> None:
+    monkeypatch.setattr("streamlog.connectors.databases.moved_keys.KEYS_MAX", keys_max)
     old, new, default = KEY_VERSIONS["avro"]
     now_ms = time.time_ns() // 10**6
     cluster.create_topic("t", partitions=2)
@@ -177,7 +182,6 @@ def test_newest_record_of_a_key_in_two_partitions_wins(cluster, url: str, caplog
             producer.send("t", value, key, partition=newer, timestamp=now_ms)
     export(cluster, url, "t", max_poll_records=batch)
     assert run(url, "SELECT id, n FROM t") == [(1, 2)]
-    assert caplog.text.count("several partitions") == (newer == 0)  # partition 0 is read first
 
 
 @pytest.mark.parametrize("constraint", ["", "PRIMARY KEY"])

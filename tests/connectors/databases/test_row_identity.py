@@ -15,9 +15,9 @@ def test_tombstone_never_deletes_the_row_of_another_key(cluster, url: str, count
     run(url, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(9))")
     send(cluster, "t", *[(b"7", {"id": 1, "name": "ann"}), (b"8", {"id": 7, "name": "bob"})] * count)
     export(cluster, url, "t")
-    assert caplog.text.count("tombstones are rejected") == 1
+    assert not caplog.text
     send(cluster, "t", (b"7", None), (b"1", {"name": "eve"}), (b"9", {"id": 9, "name": "cid"}))
-    assert rejected(cluster, url) == [b"7", b"1"]
+    assert rejected(cluster, url) == [b"7", b"1"] and "To delete rows, set key=" in caplog.text
     assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "ann"), (7, "bob"), (9, "cid")]
 
 
@@ -56,28 +56,21 @@ def test_key_completes_fields_but_does_not_override_them(cluster, url: str) -> N
     assert run(url, "SELECT * FROM t") == [(1, 2)]
 
 
-@pytest.mark.parametrize(
-    ("columns", "key", "record_key", "warning"),
-    [
-        (
-            "id INT UNIQUE, n INT",
-            None,
-            b"1",
-            "tombstones delete nothing. Set key='id' to keep one row for each key [table-has-no-key]",
-        ),
-        ("id INT PRIMARY KEY, n INT", "n", b"1", "key='n' is not a unique column"),
-        ("id INT PRIMARY KEY, n INT", None, b"ann", "does not fit the key columns"),
-        ("id INT PRIMARY KEY, n INT", None, b'{"id":1,"region":"eu"}', "different keys would share a row"),
-    ],
-)
-def test_keys_that_cannot_identify_rows_are_reported(
-    cluster, url: str, columns, key, record_key, warning, caplog
-):
-    run(url, f"CREATE TABLE t ({columns})")
-    send(cluster, "t", (record_key, {"id": 1, "n": 1}), *((None, {"id": n, "n": n}) for n in range(2, 61)))
-    export(cluster, url, "t", key=key)
-    assert caplog.text.count(warning) == 1
-    assert run(url, "SELECT count(*) FROM t") == [(60,)]
+def test_key_that_does_not_fit_rejects_only_its_tombstone(cluster, url: str, caplog) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"ann", {"id": 1, "n": 1}))
+    assert (rejected(cluster, url), caplog.text) == ([], "")
+    send(cluster, "t", (b"ann", None))
+    assert rejected(cluster, url) == [b"ann"] and "To delete rows, set key=" in caplog.text
+
+
+def test_key_with_a_further_field_needs_the_key_option(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    send(cluster, "t", *[(b'{"id":1,"region":"eu"}', {"id": 1, "n": 1})] * 60)
+    with pytest.raises(ConnectorError, match=r"would share a row.*key='id'"):
+        rejected(cluster, url)
+    export(cluster, url, "t", key="id")
+    assert run(url, "SELECT * FROM t") == [(1, 1)]
 
 
 def test_key_of_a_created_table_cannot_gain_a_field(cluster, url: str) -> None:
@@ -192,13 +185,13 @@ def test_only_written_records_of_an_earlier_release_decide(cluster, url: str, ca
     assert (run(url, "SELECT * FROM t"), caplog.text) == ([(2,)], "")
 
 
-def test_deleted_records_of_an_earlier_release_are_reported_once(cluster, url: str, caplog) -> None:
+def test_deleted_records_of_an_earlier_release_rule_out_tombstones(cluster, url: str) -> None:
     write_as_an_earlier_release(cluster, url, (b"1", {"id": 1}))
     for partition in cluster.topic("t"):
         partition.delete_records(len(list(partition.read())))
     export(cluster, url, "t")
-    export(cluster, url, "t")
-    assert caplog.text.count("cannot check the keys") == 1
+    send(cluster, "t", (b"1", None))
+    assert rejected(cluster, url) == [b"1"]
 
 
 def test_sqlite_key_matches_the_spellings_of_other_programs(cluster, tmp_path) -> None:
@@ -223,8 +216,11 @@ def test_null_in_a_generated_key_is_generated(cluster, url: str) -> None:
 
 
 def test_omitted_column_is_null_unless_it_has_a_default(cluster, url: str) -> None:
-    run(url, "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT DEFAULT 0)", "INSERT INTO t VALUES (1, 2, 3)")
-    send(cluster, "t", (b"1", {}))
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT DEFAULT 0)",
+    )
+    send(cluster, "t", (b"1", {"a": 2, "b": 3}), (b"1", {}))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [(1, None, 3)]
 
@@ -313,7 +309,6 @@ def test_generated_key_column_selects_the_row(cluster, url: str, caplog) -> None
     send(cluster, "t", (b"2", {"a": 1, "b": 2, "g": 5}), (b"4", None), (b"6", {"a": 4}), (b"9", {"a": 5}))
     assert rejected(cluster, url, key="id") == [b"6", b"9"]
     assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 2, 2, 2), (3, None, 6, 6)]
-    assert caplog.text.count("'g' of table 't': it is generated") == 1
 
 
 def test_field_matches_a_column_in_another_case_beyond_ascii(cluster, url: str) -> None:
@@ -340,9 +335,8 @@ def test_default_of_null_is_no_default(cluster, url: str) -> None:
         url,
         "CREATE TABLE t (id INT PRIMARY KEY, a VARCHAR(9) DEFAULT NULL, b NUMERIC(5, 2) DEFAULT (null), "
         "c VARCHAR(9) DEFAULT 'NULL')",
-        "INSERT INTO t VALUES (1, 'old', 1, 'old')",
     )
-    send(cluster, "t", (b"1", {"id": 1}))
+    send(cluster, "t", (b"1", {"id": 1, "a": "old", "b": 1, "c": "old"}), (b"1", {"id": 1}))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [(1, None, None, "old")]
 

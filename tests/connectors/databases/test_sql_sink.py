@@ -69,7 +69,7 @@ def test_log_lines_are_appended(cluster, url: str, tmp_path: Path) -> None:
         worker.run(stop_at_end=True)
     rows = run(url, 'SELECT value, file, _offset FROM "lines" ORDER BY _offset')
     name = str(tmp_path / "a.log")
-    assert rows == [("one", name, 0), ("12", name, 1), ("\N{REPLACEMENT CHARACTER}", name, 2)]
+    assert rows == [("one", name, 0), ("12", name, 1), ("\\xff", name, 2)]
 
 
 def test_existing_table_determines_key_and_defaults(cluster, url: str) -> None:
@@ -122,19 +122,19 @@ def test_many_rows(cluster, url: str, key: bytes | None) -> None:
         {"n": number, "text": f"\\N\t{number}\n", "list": [number] if number % 2 else None}
         for number in range(300)
     ]
-    values[7]["text"] = "\0"  # only PostgreSQL rejects it
+    values[7]["text"] = "\0"  # only PostgreSQL cannot store it
     values[9]["list"] = {"%s:a": True}
     send(cluster, "t", *((key and key % value["n"], value) for value in values))
     for _ in range(2):
-        export(cluster, url, "t", errors_deadletterqueue_topic_name="letters")
+        export(cluster, url, "t", key_ignore=False)
         send(cluster, "t", *((key and key % value["n"], value) for value in values if key))
-    refused = {7} if url.startswith("postgresql") else set()
+    values[7]["text"] = "\\x00" if url.startswith("postgresql") else "\0"
     rows = run(url, "SELECT n, text, list IS NULL FROM t ORDER BY n")
-    assert rows == [(one["n"], one["text"], one["list"] is None) for one in values if one["n"] not in refused]
+    assert rows == [(one["n"], one["text"], one["list"] is None) for one in values]
 
 
 def test_stored_offsets_override_the_group(cluster, url: str) -> None:
-    """Deleting the consumer group causes no duplicates, but altering the offsets does."""
+    """Deleting the consumer group causes no duplicates. Altering the offsets writes records again."""
     send(cluster, "t", (None, {"a": 1}), (None, {"a": 2}))
     export(cluster, url, "t")
     cluster.consumer_group("connect-export").delete()
@@ -142,10 +142,11 @@ def test_stored_offsets_override_the_group(cluster, url: str) -> None:
         worker.sink("export", connectors.sql(url), "t")
         worker.run(stop_at_end=True)
         assert run(url, "SELECT a FROM t ORDER BY a") == [(1,), (2,)]
+        run(url, "UPDATE t SET a = 0, _offset = -1")
         worker.alter_offsets("export", {TopicPartition("t", 0): 1})
         worker.restart("export")
         worker.run(stop_at_end=True)
-    assert run(url, "SELECT a FROM t ORDER BY a") == [(1,), (2,), (2,)]
+    assert run(url, "SELECT a FROM t ORDER BY a") == [(0,), (0,), (2,)]
 
 
 def test_zombie_worker_is_fenced(url: str) -> None:
@@ -294,11 +295,10 @@ def test_omitted_column_with_a_default_does_not_depend_on_batching(cluster, url:
 
 
 @pytest.mark.parametrize("value", [b"M\xfcller", b'{"value": "M\xfcller"}'])
-def test_replaced_bytes_cause_one_warning(cluster, url: str, value: bytes, caplog) -> None:
-    send_in_order(cluster, (b"1", "M\ufffdller".encode()), (b"2", value), (b"3", value))
+def test_undecodable_bytes_are_escaped(cluster, url: str, value: bytes) -> None:
+    send_in_order(cluster, (b"1", value))
     export(cluster, url, "t")
-    assert run(url, "SELECT value FROM t") == [("M\ufffdller",)] * 3
-    assert caplog.text.count("not UTF-8") == 1 and "offset 1 of partition 1" in caplog.text
+    assert run(url, "SELECT value FROM t") == [("M\\xfcller",)]
 
 
 def test_object_with_a_bare_nan_keeps_its_fields(cluster, url: str) -> None:
@@ -310,12 +310,12 @@ def test_object_with_a_bare_nan_keeps_its_fields(cluster, url: str) -> None:
     assert isinstance(rows[0][1], float if dialect_of(url) == "postgresql" else str)
 
 
-def test_sqlite_url_without_a_file_is_reported(caplog):
+def test_sqlite_url_without_a_file_is_rejected():
     with pytest.raises(ConfigError, match="names no file"):
         connectors.sql("sqlite:///")
     for url in ("sqlite://", "sqlite:///:memory:"):
-        connectors.sql(url)
-        assert f"{url}: this is an in-memory database" in caplog.text and "[sink-in-memory]" in caplog.text
+        with pytest.raises(ConfigError, match="names no file"):
+            connectors.sql(url)
 
 
 def test_another_sink_creates_the_table_of_positions_first(tmp_path) -> None:

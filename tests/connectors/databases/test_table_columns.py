@@ -28,11 +28,11 @@ def test_columns_equal_rows(cluster, url: str, monkeypatch, key: bytes | None) -
         with monkeypatch.context() as patch:
             for module in (sql_sink, row_statements):
                 patch.setattr(module, "ROWS_MIN", 1_000)
-            export(cluster, url, "by_rows")
+            export(cluster, url, "by_rows", key_ignore=False)
         with monkeypatch.context() as patch:
             if len(records) >= sql_sink.ROWS_MIN:
                 patch.delattr(sql_sink.SqlSink, "_changes")
-            export(cluster, url, "by_columns")
+            export(cluster, url, "by_columns", key_ignore=False)
     expected = run(url, "SELECT * FROM by_rows")
     assert len(expected) == (40 if key else 62)
     assert run(url, "SELECT * FROM by_columns") == expected

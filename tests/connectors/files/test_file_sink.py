@@ -37,9 +37,7 @@ def export(cluster, tmp_path: Path):
 
 def test_json_lines(export) -> None:
     written = export("a.jsonl", b'{"n":12345678901234567890123}', b"[1,\n2]", b"plain \xff text", b"", None)
-    assert (
-        written == '{"n":12345678901234567890123}\n[1,2]\n"plain \N{REPLACEMENT CHARACTER} text"\n""\nnull\n'
-    )
+    assert written == '{"n":12345678901234567890123}\n[1,2]\n"plain \\\\xff text"\n""\nnull\n'
     assert export("a.jsonl", b"7") == written + "7\n"
 
 

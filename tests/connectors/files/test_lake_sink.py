@@ -12,6 +12,7 @@ import streamlog
 from streamlog import Record, connectors
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.lake_sink import LakeSink
+from streamlog.connectors.files.output_formats import Layout
 from streamlog.connectors.files.stores import Folder
 from streamlog.connectors.running.sink import BatchLimits
 from streamlog.testing import Simulation
@@ -23,7 +24,7 @@ class Split:
 
     suffix = ".txt"
 
-    def encode(self, records, columns):
+    def encode(self, records, columns, layout):
         folders: dict[str, bytes] = {}
         for record in records:
             folder = f"{record.value[-1:].decode()}/"
@@ -133,7 +134,7 @@ def test_recreated_topic_replaces_no_file(cluster, tmp_path: Path) -> None:
         with cluster.producer() as producer:
             producer.send("t", value)
         with connectors.Worker(cluster) as worker:
-            worker.sink("lake", LakeSink(Folder(str(tmp_path)), Split()), "t")
+            worker.sink("lake", LakeSink(Folder(str(tmp_path)), Split(), append=True), "t")
             worker.run(stop_at_end=True)
         cluster.delete_topic("t")
     assert lines(path.read_bytes() for path in tmp_path.rglob("*.txt")) == [1, 2]
@@ -142,7 +143,7 @@ def test_recreated_topic_replaces_no_file(cluster, tmp_path: Path) -> None:
 def test_each_csv_file_in_a_bucket_has_a_header(tmp_path: Path) -> None:
     made = file("s3://bucket/orders", "csv")
     assert isinstance(made, LakeSink)
-    contents, _ = made._format.encode([Record(value=b'{"a":1}'), Record(value=b'{"b":"=2x"}')], {})
+    contents, _ = made._format.encode([Record(value=b'{"a":1}'), Record(value=b'{"b":"=2x"}')], {}, Layout())
     assert contents == {"": b"a,b\r\n1,\r\n,'=2x\r\n"}
 
 

@@ -174,12 +174,12 @@ def test_typed_table_of_the_user_gets_the_numbers_of_a_text_column(cluster):
 
 
 @SINKS
-def test_sink_that_cannot_restore_cells_names_a_remedy(cluster, reader, caplog):
+def test_sink_that_cannot_restore_cells_keeps_their_values(cluster, reader, caplog):
     import_days(cluster, ["4.50"], reader=reader)
     for partition in cluster.topic("t"):
         partition.delete_records(partition.high_watermark)
     assert import_days(cluster, ["4.50", "007"], reader=reader) == ["4.5", "4.50", "007"]
-    assert "could not be restored" in caplog.text and "into a new topic" in caplog.text
+    assert "if the topic still has them" in caplog.text
     Path("t").rename("again")
     run_import(cluster, "again", reader)
     assert sorted(reader.read(cluster, "again").values()) == ["007", "4.50", "4.50"]
@@ -196,7 +196,6 @@ def test_sink_restores_the_cells_of_its_current_run(cluster, reader, caplog):
         import_days(cluster, ["007"])
         worker.run(stop_at_end=True)
     assert sorted(reader.read(cluster, "t").values()) == ["007", "4.50", "NA"]
-    assert "could not be restored" not in caplog.text
 
 
 def test_restoring_keeps_the_changes_of_other_programs(cluster):

@@ -1,6 +1,7 @@
-"""Exports of CSV cells that keep the spelling of their files."""
+"""Exports of CSV cells whose files differ in their spelling."""
 
 import csv
+import json
 
 import pytest
 
@@ -31,24 +32,23 @@ def copy(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["out.csv", "out.jsonl"])
+@pytest.mark.parametrize("is_one_run", [False, True])
 @pytest.mark.parametrize(
-    ("first", "second", "warns"),
+    ("first", "second", "expected"),
     [
-        (COMMA, POINT, True),
-        ("id,x\n1,31/03/2024\n", "id,x\n2,03/31/2024\n", True),
-        (COMMA, "id;x\n4;7,25\n", False),
-        (COMMA, "id,x\n4,7\n", False),
-        ("id,x\n1,31/03/2024\n", "id,x\n2,2024-04-01\n", False),
+        (COMMA, POINT, "1,250"),
+        ("id,x\n1,2.5\n", "id;x\n2;-1.200,50\n", "-1,200.50"),
+        ("id,x\n1,31/03/2024\n", "id,x\n2,03/30/2024\n", "30/03/2024"),
+        (COMMA, "id;x\n4;7,25\n", "7,25"),
+        (COMMA, "id,x\n4,7\n", "7"),
+        ("id,x\n1,31/03/2024\n", "id,x\n2,2024-04-01\n", "2024-04-01"),
     ],
 )
-def test_contradicting_spellings_are_reported(copy, name, first, second, warns):
-    assert copy(first, second, name=name) == ["export-mixes-spellings"] * warns
-
-
-def test_later_run_is_compared_with_the_start_of_the_file_and_sql_has_one_spelling(copy, cluster):
-    assert copy(COMMA) == []
-    assert copy(POINT) == ["export-mixes-spellings"]
-    assert [row.x for row in cluster.sql("SELECT * FROM t ORDER BY id")] == [5, 2.5, 1250, 1.25]
+def test_later_cells_get_the_spelling_of_the_first(copy, tmp_path, name, is_one_run, first, second, expected):
+    for contents in [(first, second)] if is_one_run else [(first,), (second,)]:
+        assert copy(*contents, name=name) == []
+    lines = (tmp_path / name).read_text().splitlines()
+    assert list(csv.DictReader(lines) if name == "out.csv" else map(json.loads, lines))[-1]["x"] == expected
 
 
 def test_negative_amounts_are_exported_as_they_were_imported(copy, tmp_path):

@@ -41,7 +41,7 @@ def test_earlier_parquet_rows_get_the_default_of_a_new_field(cluster, tmp_path) 
     )
     copy(cluster, connectors.parquet(tmp_path))
     columns = parquet.read_table(tmp_path).sort_by("key").to_pydict()
-    assert (columns["total"], columns["currency"]) == ([5, None, Decimal("0.1")], ["EUR", None, "USD"])
+    assert (columns["total"], columns["currency"]) == ([5, Decimal("0.1")], ["EUR", "USD"])
 
 
 @pytest.mark.parametrize("name", ["t.csv", "t.csv.gz"])

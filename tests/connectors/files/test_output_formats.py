@@ -15,7 +15,7 @@ from streamlog import Record, connectors
 from streamlog.connectors.files import file_sink
 from streamlog.connectors.files.output_file import OutputChangedError
 from streamlog.connectors.files.stores import Folder
-from streamlog.errors import DamagedFileError
+from streamlog.errors import ConfigError, DamagedFileError
 from tests.connectors.files.sink_writes import crash, write
 
 ROWS = [b'{"n":1,"s":"=1"}', b'{"n":2,"s":"a\\tb"}', b'{"n":3,"s":null}']
@@ -46,13 +46,16 @@ def test_format_follows_the_name_across_crashes(tmp_path, caplog, name, decompre
 
 
 @pytest.mark.parametrize("name", ["a.tsv", "a.csv.gz"])
-def test_file_of_an_earlier_release_keeps_its_format(tmp_path, caplog, name) -> None:
+def test_file_of_an_earlier_release_continues_only_in_its_named_format(tmp_path, name) -> None:
     path = tmp_path / name
     path.write_bytes(ROWS[0] + b"\n")
     (tmp_path / f"{name}.position").write_text(json.dumps({"size": len(ROWS[0]) + 1, "positions": {"t": 1}}))
-    write(path, 1, ROWS[1])
-    write(path, 2, ROWS[2])
-    assert path.read_bytes() == LINES and "output-format-differs" in caplog.text
+    with pytest.raises(OutputChangedError, match="new name, or pass format='jsonl'"):
+        connectors.file(path).prepare("c", iter)
+    for offset in (1, 2):
+        (sink := connectors.file(path, "jsonl")).prepare("c", iter)
+        sink.write([Record(value=ROWS[offset])], {"t": offset + 1})
+    assert path.read_bytes() == LINES
     path.unlink()
     write(path, 0, *ROWS)
     assert path.read_bytes() == TSV or gzip.decompress(path.read_bytes()) == CSV
@@ -79,9 +82,12 @@ def test_bucket_keeps_one_format(tmp_path, monkeypatch, suffix) -> None:
     pytest.importorskip("pyarrow")
     monkeypatch.setattr(file_sink, "store_at", lambda _: Folder(str(tmp_path)))
     first = connectors.parquet(tmp_path) if suffix == ".parquet" else connectors.file(f"s3://b/a{suffix}")
-    for offset, sink in enumerate(
-        [first, connectors.file("s3://b/a.tsv.gz"), connectors.file("s3://b/a.tsv.gz")]
-    ):
+    named = "jsonl" if suffix == ".jsonl" else None
+    for offset, sink in enumerate([first, *(connectors.file("s3://b/a.tsv.gz", named) for _ in range(2))]):
+        if offset and suffix != ".tsv.gz":
+            with pytest.raises(OutputChangedError, match="new name"):
+                connectors.file("s3://b/a.tsv.gz").positions()
+            sink = sink if named else connectors.parquet(tmp_path)
         sink.positions()
         sink.write([Record(topic="t", partition=0, offset=offset, value=ROWS[2])], {"c t-0 id": offset + 1})
     paths = list(tmp_path.glob("t-0-*"))
@@ -95,3 +101,10 @@ def test_formulas_are_escaped_unless_that_is_turned_off(tmp_path, options, mark:
     for offset in (1, 2):
         sink.write([Record(value=b'{"@phone":"+49 30 1"}')], {"t": offset})
     assert (tmp_path / "t.csv").read_text().splitlines() == [f"{mark}@phone", *[f"{mark}+49 30 1"] * 2]
+
+
+@pytest.mark.parametrize("name", ["a.zip", "a.AVRO", "a.tar.gz"])
+def test_name_of_another_format_needs_the_format(tmp_path, name) -> None:
+    with pytest.raises(ConfigError, match="pass format="):
+        connectors.file(tmp_path / name)
+    connectors.file(tmp_path / name, "jsonl")

@@ -67,12 +67,20 @@ def test_a_column_is_the_same_in_the_files_of_all_partitions(cluster, export, la
     assert [rows(path) for path in files_in(lake)] == [[{"n": 1}]]
 
 
-def test_names_that_differ_only_in_case_cause_a_warning(export, lake: Path, caplog) -> None:
-    export({"Key": 1, "Amount": 100})
-    assert "parquet-names-differ" not in caplog.text
-    export({"Key": 2, "amount": 10})
-    assert "parquet-names-differ" in caplog.text
-    assert [row["Amount"] or row["amount"] for row in rows(lake)] == [100, 10]
+@pytest.mark.parametrize("types", [None, "integer"])
+def test_field_matches_a_column_in_another_case(export, lake: Path, types) -> None:
+    def row(**cells):
+        return (
+            csv_row(dict.fromkeys(cells, types), **{name: str(n) for name, n in cells.items()})
+            if types
+            else cells
+        )
+
+    export(row(Amount=100), row(AMOUNT=50))
+    export(row(amount=10))
+    assert rows(lake) == [{"Amount": 100}, {"Amount": 50}, {"Amount": 10}]
+    with pytest.raises(ConnectorError, match="only in case"):
+        export(row(amount=1, Amount=2))
 
 
 def test_fields_are_columns(export) -> None:
@@ -108,7 +116,7 @@ def test_values_that_are_not_objects(export) -> None:
     [path] = export(b"7", b"a line \xff", Record(value=b"with header", headers=(("file", b"a.log"),)))
     assert rows(path) == [
         {"value": "7", "file": None},
-        {"value": "a line \N{REPLACEMENT CHARACTER}", "file": None},
+        {"value": "a line \\xff", "file": None},
         {"value": "with header", "file": "a.log"},
     ]
 
@@ -325,10 +333,3 @@ def test_columns_follow_later_csv_rows(export, lake: Path) -> None:
     assert column(lake, "n") == ["1", "about 2"]
     assert column(lake, "day") == [datetime(2024, 3, 1), datetime(2024, 3, 1, 10)]
     assert column(lake, "price") == ["9.50", "1.50"]
-
-
-def test_invalid_utf8_gives_one_warning(cluster, export, caplog) -> None:
-    cluster.create_topic("t", partitions=2)
-    paths = export(b"M\xfcller", b"M\xf6ller")
-    assert [row["value"] for path in paths for row in rows(path)] == ["M\ufffdller"] * 2
-    assert caplog.text.count("not UTF-8") == 1

@@ -83,10 +83,9 @@ def test_function_gets_objects_only_from_a_handle(cluster) -> None:
     assert [(record.value, record.headers) for record in raw] == [(b'{"id":1,"total":5}', ()), (b"text", ())]
 
 
-def test_csv_of_a_table_has_keys_and_reports_deletes(cluster, tmp_path, caplog) -> None:
+def test_csv_of_a_table_has_its_current_rows_with_keys(cluster, tmp_path) -> None:
     topic = cluster.declare_topic("t", key="int64", value=Order, table=True, partitions=2)
-    for row in (Order(1, 5), None):
+    for row, line in ((Order(1, 5), "7,1,5\n"), (Order(1, 6), "7,1,6\n"), (None, "")):
         topic.write(row, key=7)
         copy(cluster, connectors.file(tmp_path / "t.csv"), topic)
-    assert (tmp_path / "t.csv").read_text() == "key,id,total\n7,1,5\n"
-    assert "export-keeps-history" in caplog.text
+        assert (tmp_path / "t.csv").read_text() == "key,id,total\n" + line

@@ -9,7 +9,11 @@ from uuid import UUID
 
 import pytest
 
+import streamlog
 from streamlog import connectors
+from streamlog.connectors.settings import endpoints
+from streamlog.connectors.settings.kafka_connect import steps_of
+from streamlog.errors import ConnectorError
 from tests.connectors.databases.helpers import send
 from tests.connectors.http_server import serving
 from tests.connectors.registered import KEY_VERSIONS, TIMESTAMP, UUID_KEY, encoded
@@ -121,13 +125,43 @@ def test_key_in_two_versions_is_one_key(cluster, tmp_path, format: str) -> None:
     assert sorted(index.values()) == [1, 2, 3] and index[ONE] == 3
 
 
-def test_unknown_schema_id_is_reported_once(cluster, tmp_path, caplog) -> None:
+@pytest.mark.parametrize("subject", ["t-value", "other-value"])
+def test_unknown_schema_id_is_rejected_if_the_topic_has_a_subject(cluster, tmp_path, subject) -> None:
     cluster.create_topic("t", partitions=2)
-    known, key = (
-        encoded(cluster, "t-value", record(field("n", "long")), {"n": 1}),
-        (10**15).to_bytes(8, "big"),
-    )
-    send(cluster, "t", (key, known), *[(key, b"\0\0\0\0\x63\2")] * 2)
-    copy(cluster, connectors.file(tmp_path / "a.jsonl"))
-    assert caplog.text.count("has no schema") == 2
-    assert caplog.text.count("unless it is a 64-bit integer") == caplog.text.count("the id 99") == 1
+    known, key = encoded(cluster, subject, record(field("n", "long")), {"n": 1}), (10**15).to_bytes(8, "big")
+    send(cluster, "t", (key, known), (key, b"\0\0\0\0\x63\2"))
+    if subject == "t-value":
+        with pytest.raises(ConnectorError, match="no schema with the id 99"):
+            copy(cluster, connectors.file(tmp_path / "a.jsonl"))
+    copy(cluster, connectors.file(tmp_path / "a.jsonl"), errors_deadletterqueue_topic_name="letters")
+    assert len((tmp_path / "a.jsonl").read_text().splitlines()) == 2 - (subject == "t-value")
+
+
+@pytest.mark.parametrize("has_subject", [False, True])
+def test_converter_names_the_registry_unless_the_cluster_has_the_subject(
+    cluster, tmp_path, has_subject
+) -> None:
+    with streamlog.open(":memory:other") as other:
+        value = encoded(other, "t-value", record(field("remote", "long")), {"remote": 1})
+        cluster.schemas.register("t-value" if has_subject else "x-value", record(field("own", "long")))
+        send(cluster, "t", (None, value))
+        config = {
+            "connector.class": "FileStreamSink",
+            "file": str(tmp_path / "a.jsonl"),
+            "topics": "t",
+            "value.converter": "AvroConverter",
+            "value.converter.schema.registry.url": other.schemas.listen(port=0).url,
+        }
+        with connectors.Worker(cluster) as worker:
+            endpoints.add(worker, *steps_of("copy", config)[0])
+            worker.run(stop_at_end=True)
+    assert json.loads((tmp_path / "a.jsonl").read_text()) == {"own" if has_subject else "remote": 1}
+
+
+def test_key_keeps_its_spelling_after_the_oldest_records_are_deleted(cluster, tmp_path) -> None:
+    topic = cluster.create_topic("t", partitions=2)
+    for key in (b'{"b":1,"a":2}', b'{"a": 2, "b": 1}'):
+        topic[1].delete_records(topic[1].high_watermark)
+        send(cluster, "t", (key, {"n": 1}), partition=1)
+        copy(cluster, connectors.parquet(tmp_path))
+    assert column(tmp_path, "key") == ['{"b":1,"a":2}'] * 2

@@ -58,7 +58,7 @@ def test_log_lines_become_messages() -> None:
             "@timestamp": "2026-01-02T03:04:05.006Z",
             "log.file.path": "logs/a.log",
             "n": None,
-            "message": 'GET /\t"x" \ufffd',
+            "message": 'GET /\t"x" \\xff',
         },
     ]
 
@@ -334,16 +334,6 @@ def test_transformed_records_keep_their_ids(cluster) -> None:
         worker.run(stop_at_end=True)
         actions = server.requests[0].body.splitlines()[::2]
     assert len(set(actions)) == 2 and all(b'"_index":"lines","_id":"lines-0-' in action for action in actions)
-
-
-def test_keys_in_a_dated_index_cause_one_warning(caplog) -> None:
-    records = [Record(**PLACE, offset=number, key=b"7", value=b"{}") for number in range(2)]
-    documents(*records)
-    documents(*records, url="/logs-%Y", key_ignore=True)
-    assert caplog.messages == []
-    documents(*records, url="/logs-%Y")
-    [message] = caplog.messages
-    assert "does not replace or delete" in message and "key_ignore" in message
 
 
 def test_csv_cells_are_sent_with_their_types() -> None:

@@ -144,7 +144,7 @@ def test_each_table_gets_a_connector() -> None:
                 "flush.size": "1000",
             },
             "s3://K:S%2F1@lake/topics?region=eu-central-1&endpoint_override=127.0.0.1%3A9000&scheme=http",
-            {"file_records_max": 1000, "partition_by": ["country", "city"]},
+            {"file_records_max": 1000, "append": True, "partition_by": ["country", "city"]},
         ),
         (
             {
@@ -196,7 +196,7 @@ def test_pk_mode_none_drops_the_record_key() -> None:
     [step] = steps_of(
         "db", {**JDBC, "connection.url": "jdbc:sqlite:x", "pk.mode": "record_key", "pk.fields": "id"}
     )
-    assert step.options == {"errors_tolerance": "none", "key": "id"}
+    assert step.options == {"errors_tolerance": "none", "key": "id", "key_ignore": False}
 
 
 @pytest.mark.parametrize(

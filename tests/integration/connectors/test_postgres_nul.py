@@ -7,7 +7,6 @@ import json
 import pytest
 
 from streamlog import connectors
-from streamlog.errors import ConnectorError
 from tests.connectors import importing
 from tests.connectors.conftest import cluster
 from tests.connectors.databases.helpers import export, run, send
@@ -30,7 +29,7 @@ ROUTES = {
 
 @pytest.mark.parametrize("count", [2, 300], ids=["insert", "copy"])
 @pytest.mark.parametrize("route", ROUTES.values(), ids=ROUTES)
-def test_a_nul_in_a_line_is_replaced(cluster, url, tmp_path, caplog, route, count):
+def test_a_nul_in_a_line_is_escaped(cluster, url, tmp_path, route, count):
     line, source_options, sink_options, column = route
     messages = [*(f"line {number}" for number in range(count)), r"escaped \u0000", "a\0b"]
     (tmp_path / "app.log").write_text("".join(line(message) + "\n" for message in messages))
@@ -38,23 +37,19 @@ def test_a_nul_in_a_line_is_replaced(cluster, url, tmp_path, caplog, route, coun
     importing.copy(cluster, connectors.files(tmp_path / "app.log", **source_options))
     export(cluster, url, "t", **sink_options)
     stored = [message for (message,) in run(url, f"SELECT {column} FROM t")]
-    assert sorted(stored) == sorted([*messages[:-1], "a\ufffdb"])
-    [warning] = caplog.messages
-    assert "NUL characters" in warning and warning.endswith("[invalid-utf8-replaced]")
+    assert sorted(stored) == sorted([*messages[:-1], "a\\x00b"])
 
 
-def test_only_columns_that_reject_a_nul_lose_it(cluster, url):
-    run(url, "CREATE TABLE t (document json, raw bytea, words text[], short varchar(3), parsed jsonb)")
+def test_only_columns_that_reject_a_nul_escape_it(cluster, url):
+    run(url, "CREATE TABLE t (document json, raw bytea, words text[], short varchar(6), parsed jsonb)")
     row = {"document": {"a": "\0"}, "raw": "AA==", "words": ["\0"], "short": "a\0b", "parsed": {"\0": ["\0"]}}
     send(cluster, "t", (None, row))
     export(cluster, url, "t")
-    assert run(url, "SELECT * FROM t") == [
-        ({"a": "\0"}, b"\0", ["\ufffd"], "a\ufffdb", {"\ufffd": ["\ufffd"]})
-    ]
+    assert run(url, "SELECT * FROM t") == [({"a": "\0"}, b"\0", ["\\x00"], "a\\x00b", {"\\x00": ["\\x00"]})]
 
 
-def test_a_key_with_a_nul_is_rejected(cluster, url):
+def test_a_key_with_a_nul_is_escaped_whatever_the_error_policy(cluster, url):
     run(url, "CREATE TABLE t (id text PRIMARY KEY, n int)")
-    send(cluster, "t", (None, {"id": "\ufffd", "n": 1}), (None, {"id": "\0", "n": 2}))
-    with pytest.raises(ConnectorError, match="NUL"):
-        export(cluster, url, "t")
+    send(cluster, "t", (None, {"id": "\0", "n": 1}), (None, {"id": "\0", "n": 2}))
+    export(cluster, url, "t", errors_tolerance="all")
+    assert run(url, "SELECT * FROM t") == [("\\x00", 2)]

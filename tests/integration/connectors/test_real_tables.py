@@ -475,8 +475,7 @@ def test_period_columns_of_system_versioning_are_not_key_columns(cluster, url: s
     send(cluster, "t", (b"1", {"a": 1}), (b"2", {"a": 2}), (b"1", {"a": 3, "s": "2026-01-01"}), (b"2", None))
     export(cluster, url, "t", key=key, max_poll_records=2)
     assert run(url, "SELECT id, a FROM t") == [(1, 3)]
-    [message] = caplog.messages
-    assert message.startswith("column 's' of table 't'") and message.endswith("[generated-column-ignored]")
+    assert not caplog.messages
 
 
 @only_mariadb

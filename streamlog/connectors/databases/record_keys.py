@@ -1,0 +1,76 @@
+"""The use of record keys by a database sink: apply `key_ignore`, and find the records that would replace others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, entry_of, table_of
+from streamlog.connectors.databases.postgres_changes import TABLE
+from streamlog.connectors.databases.table_checks import first_stored, row_key
+from streamlog.connectors.databases.tables import Target
+from streamlog.connectors.running.schema_headers import key_schema, with_key_schema
+from streamlog.errors import ConnectorError
+from streamlog.record import Record
+
+
+def without_row_key(record: Record, target: Target | None, has_key_option: bool) -> Record | None:
+    """Return a record whose key selects no row, or `None` for a tombstone that its table cannot keep.
+
+    Raises:
+        ConnectorError: The sink has created the table with one row per key.
+    """
+    if not has_key_option and (target is None or target.is_inferred):
+        if target is not None and target.keys:
+            raise ConnectorError(
+                f"table {target.table.fullname!r} has one row per key, so it cannot keep every record. Drop it to "
+                "have it written again"
+            )
+        record = replace(record, value=b"{}") if record.value is None else record
+        return with_key_schema(record, is_of_event=True)
+    if record.value is None:
+        return None
+    table = table_of(record)
+    return replace(record, key=None if table is None else msgspec.json.encode({TABLE: table}))
+
+
+def replacing_records(
+    database: Database, target: Target | None, records: list[Record], is_new: list[bool]
+) -> Iterator[tuple[Record, str]]:
+    """Yield records that would replace a row of a table whose key the user has not chosen, each with advice.
+
+    `is_new` is false for the records that may have written their row before a reset.
+    """
+    if target is not None and not (target.is_inferred and target.keys):
+        return
+    if target is None and key_schema(records[0]).is_of_event:
+        return
+    keys = [_key_of(target, record) for record in records]
+    if target is not None and target.keys not in ([KEY], [ALTERNATE_KEY]):
+        key = entry_of(records[0]).key
+        if not isinstance(key, dict) or target.by_column(key).keys() != set(target.keys):
+            return  # an earlier run has named the key
+    firsts = {key: at for at, key in reversed(list(enumerate(keys)))}
+    found = [at for at, key in enumerate(keys) if key is not None and firsts[key] != at]
+    if target is not None and not found:
+        new = [at for at, key in enumerate(keys) if key is not None and is_new[at]]
+        first = first_stored(database, target, [keys[at] for at in new])
+        found = [] if first is None else [new[first]]
+    drop = "" if target is None else f"drop table {target.table.fullname!r} and "
+    remedy = (
+        f"To keep every record, {drop}pass --key-ignore (key_ignore=True), or name a unique field with --key "
+        "(key=). For one row per key, pass --no-key-ignore (key_ignore=False)"
+    )
+    yield from ((records[at], remedy) for at in found)
+
+
+def _key_of(target: Target | None, record: Record) -> Any:
+    """Return a value that is equal for the records of one row. Given a table, it has the values of the key columns."""
+    if target is not None:
+        return row_key(target, entry_of(replace(record, value=None)))
+    key = entry_of(replace(record, value=None)).key
+    return msgspec.json.encode(key, order="sorted") if key not in (None, {}) else None
