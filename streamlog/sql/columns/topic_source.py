@@ -187,6 +187,8 @@ class TopicSource:
         """The same as `is_table`, but known before the topic is sampled."""
         self.has_definition = False
         """Whether a stream or table, even one without a column list, states how to read the topic."""
+        self.result_key: str | None = None
+        """For the result of a query, the value column that the query also writes as the record key."""
         self.is_ksqldb = False
         """Whether the query reads it in ksqlDB's dialect; see `Planner.is_ksqldb`."""
         self.tried_columns: Collection[str] = ()

@@ -65,17 +65,24 @@ def key_lookup(
     topic: TopicSource, where: syntax.Expression, rows: ExpressionEvaluator, parameters: Parameters
 ) -> KeyLookup | None:
     """Return the lookup for a validated condition, or None unless that lists the values of all key columns."""
-    layout = topic.key_layout or _TEXT
+    layout = _layout_of(topic)
     if topic.cluster is None or topic.event_time is not None or topic.has_registered_keys:
         return None
     listed: dict[str | None, Sequence[syntax.Expression]] = {}
     for condition in conditions_of(where):
         for operand, values in _equalities(condition):
             if isinstance(operand, syntax.Name) and not rows.used(values):
-                listed[topic.key_column(rows.used([operand])[0])] = values
+                (name,) = rows.used([operand])
+                listed[name if name == topic.result_key else topic.key_column(name)] = values
     if not all(name in listed and type.name in _CLASSES for name, type in layout.columns):
         return None
     return KeyLookup(topic, [listed[name] for name in layout.names], rows, parameters)
+
+
+def _layout_of(topic: TopicSource) -> KeyLayout:
+    if topic.result_key is not None:
+        return KeyLayout(((topic.result_key, topic.columns[topic.result_key]),))
+    return topic.key_layout or _TEXT
 
 
 def _equalities(condition: syntax.Node) -> Iterator[tuple[syntax.Expression, Sequence[syntax.Expression]]]:
@@ -109,7 +116,7 @@ class KeyLookup:
         self._cluster = topic.cluster
         self._listed = listed
         self._rows = rows
-        layout = topic.key_layout or _TEXT
+        layout = _layout_of(topic)
         self._types = [type for _, type in layout.columns]
         # Writing a key with a registered schema could register that schema.
         self._write = (layout if layout.registered is None else layout.as_plain()).write

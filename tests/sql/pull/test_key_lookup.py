@@ -164,3 +164,17 @@ def test_other_topics_decode_only_the_values_of_the_key(cluster):
     cluster.topic("t").write(b'{"n":"x"}', b"b")
     rows = cluster.sql("SELECT n FROM t WHERE n > 0 AND key = 'a'")
     assert (list(rows), rows.warnings) == ([(1,)], ())
+
+
+@pytest.mark.parametrize(("column", "value"), [("name", "tea"), ("n", 2), ("day", date(2026, 1, 5))])
+def test_result_of_a_nested_query_is_looked_up_by_the_key_in_its_value(cluster, monkeypatch, column, value):
+    cluster.sql(f"""
+        CREATE STREAM sales (name STRING, n INT, day DATE) WITH (partitions=2);
+        CREATE TABLE totals AS SELECT {column}, COUNT(*) FROM (SELECT * FROM sales) GROUP BY {column};
+        INSERT INTO sales VALUES ('tea', 2, '2026-01-05'), ('jam', 3, '2026-01-06'), (NULL, NULL, NULL);
+    """)
+    query = f"SELECT * FROM totals WHERE {column} = ?"
+    assert check(cluster, query, value) == [(value, 1)]
+    assert check(cluster, query, None) == []
+    forbid(monkeypatch, scan, "read_ranges")
+    assert list(cluster.sql(query, value)) == [(value, 1)]

@@ -233,15 +233,14 @@ class Replacement:
     def _semantics_conflicts(self) -> list[Finding]:
         """Return a conflict if the same input gives a table other rows than before, because of its semantics."""
         old, new = (
-            (query.rules, query.options.reads_tombstones or not query.options.is_simple)
+            (
+                query.rules,
+                "earlier" if query.options.is_earlier else query.is_ksqldb,
+                query.options.reads_tombstones or not query.options.is_simple,
+            )
             for query in self._queries
         )
-        planner = self._context.planner
-        dropped = planner.lookups(self._before) - planner.lookups(self._after)
-        starts_following = (
-            dropped and self._after.options.follows_tables > self._before.options.follows_tables
-        )
-        if self._before.declared.kind != "TABLE" or (old == new and not starts_following):
+        if self._before.declared.kind != "TABLE" or old == new:
             return []
         self.is_edited = self.changes_rows = True
         self._decision = self._decision._replace(on_change=self._decision.on_change or REBUILD)
