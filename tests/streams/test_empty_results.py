@@ -101,7 +101,7 @@ def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, 
 
 @pytest.mark.parametrize(
     ("size", "grace", "expected"),
-    [("1m", "1d", ["results-wait-for-grace"]), ("1m", "5s", []), ("1d", "1h", [])],
+    [("1m", "1d", ["results-held-back"]), ("1m", "5s", []), ("1d", "1h", [])],
 )
 def test_results_that_wait_for_a_long_grace_period_are_reported(cluster, size, grace, expected):
     send(cluster, "clicks", [{"user": "a", "time": n * 60_000} for n in range(5)], "user")

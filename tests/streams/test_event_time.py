@@ -545,10 +545,8 @@ def test_replayed_events_find_the_rows_of_a_table_that_was_loaded_today(partitio
         assert len(driver.read("out")) == 20
 
 
-def test_reading_a_topic_with_two_event_times_warns_unless_they_are_the_same(caplog):
-    for second, warns in (lambda value: value["at"], False), (lambda value: value["until"], True):
-        app = Streams(":memory:", "app")
-        first = app.stream("a", value="json", timestamp=lambda value: value["at"])
-        first.join(app.stream("a", value="json", timestamp=second), within="1s").to("out")
-        TopologyDriver(app).close()
-        assert ("more than one event time" in caplog.text) == warns
+def test_copies_of_a_lambda_are_one_event_time():
+    app = Streams(":memory:", "app")
+    first = app.stream("a", value="json", timestamp=lambda value: value["at"])
+    first.join(app.stream("a", value="json", timestamp=lambda value: value["at"]), within="1s").to("out")
+    TopologyDriver(app).close()

@@ -169,7 +169,8 @@ class Timing:
             if any(rule != needed[0] for rule in needed):
                 raise ConfigError(
                     f"topic {topic!r} reaches joins or merges with more than one event time, but can be ordered by "
-                    "only one, so they would miss records. Write one of the streams to a topic of its own, and read that",
+                    "only one, so they would miss records. Write one of the streams to a topic of its own, and read "
+                    "that. If the times are the same, pass the same function as timestamp=",
                     option="timestamp",
                     value=topic,
                     allowed="one event time for each topic",

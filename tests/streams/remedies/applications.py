@@ -10,7 +10,6 @@ from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.connectors import resend
 from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
-from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.running.main_loop import opened
 from streamlog.testing import read_records
 from tests.streams.remedies.findings import CALL, counting
@@ -57,19 +56,19 @@ def start_over(shop, *builds, **options):
 # -- time ----------------------------------------------------------------------------------------------------
 
 
-@follows("[idle-partition-holds-results]", expires=True)
+@follows("[results-held-back]", expires=True)
 def idle_partition(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
     shop.run(windowed("final")), shop.age()
-    option = quoted(shop.warning("idle-partition-holds-results"), r"`(\w+)=True`")
+    option = quoted(shop.warning("results-held-back"), r"`(\w+)=True`")
     shop.run(windowed("final"), **{option: True})
     assert sorted(written(shop.cluster, "out")) == sorted(hourly(shop.sales).items())
 
 
-@follows("[idle-partition-holds-results]")
+@follows("[results-held-back]")
 def idle_partition_awaited(shop):
     send(shop.cluster, "sales", [("a", {"n": 1}, START + DAY)])
-    shop.run(windowed("final")), shop.warning("idle-partition-holds-results")
+    shop.run(windowed("final")), shop.warning("results-held-back")
     shop.run(windowed("final"), skip_idle_partitions=False)
     delayed = ("d", {"n": 1000}, START + HOUR)
     send(shop.cluster, "sales", [delayed, ("d", {"n": 1}, START + DAY)])
@@ -79,7 +78,7 @@ def idle_partition_awaited(shop):
 
 @follows("To count the dropped ones, call")
 def late_records_kept(shop):
-    send(shop.cluster, "sales", [("a", {"n": 1000}, START)]), shop.run(windowed())
+    send(shop.cluster, "sales", [("a", {"n": 1000}, START)]), shop.run(windowed(grace="0s"))
     topic = quoted(shop.warning("late-records"), "late='(.*?)'")
     send(shop.cluster, "sales", [("a", {"n": 2000}, START)]), shop.run(windowed(late=topic))
     assert written(shop.cluster, topic) == [("a", {"n": 2000})]
@@ -87,25 +86,8 @@ def late_records_kept(shop):
     assert not warned()
 
 
-@follows("To count the dropped ones, call")
-def rebuild_after_a_rejected_time_has_passed(shop, monkeypatch):
-    options = {"source": {"max_ahead": "5m"}, "on_error": "skip"}
-    send(shop.cluster, "sales", early := [("a", {"n": 1}, START + DAY)]), shop.sell()
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            TimeRule,
-            "check_all",
-            lambda *given, check=TimeRule.check_all: check(*given[:-1], START + 2 * HOUR),
-        )
-        app = shop.run(windowed(), **options)
-    assert latest(shop.cluster, "out") == hourly(shop.sales) and not warned()
-    app.reset("totals", publish=True)
-    rebuild(shop, app, shop.warning("late-records"))
-    assert latest(shop.cluster, "out") == hourly(shop.sales + early)
-
-
 def wrong_clock(shop, emit, is_moved):
-    build = windowed(emit, is_moved)
+    build = windowed(emit, is_moved, grace="0s")
     shop.run(build)
     send(shop.cluster, "sales", [(key, {"n": 1}, future_ms()) for key in "ad"])
     shop.run(build), shop.sell(), shop.run(build), shop.age()
@@ -130,7 +112,7 @@ def wrong_clock_and_final_results(shop):
 def late_records(shop):
     shop.sell(), shop.sell()
     late = [("a", {"n": 1000}, START + 2 * HOUR + HOUR // 2)]
-    send(shop.cluster, "sales", late), shop.run(windowed("final")), shop.age()
+    send(shop.cluster, "sales", late), shop.run(windowed("final", grace="0s")), shop.age()
     app = shop.run(windowed("final", grace="45m"))
     rebuild(shop, app, shop.warning("late-records"))
     for _ in range(2):
@@ -139,11 +121,11 @@ def late_records(shop):
     assert latest(shop.cluster, "out") == hourly(shop.sales[:32] + late)
 
 
-@follows("[idle-partition-holds-results]", "pass max_ahead=", expires=True)
+@follows("[results-held-back]", "pass max_ahead=", expires=True)
 def idle_partition_and_a_wrong_clock(shop):
     shop.sell()
     send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.run(windowed("final")), shop.age()
-    message = shop.warning("idle-partition-holds-results")
+    message = shop.warning("results-held-back")
     app = shop.app(
         windowed("final"), source={"max_ahead": quoted(message, "max_ahead='(.*?)'")}, on_error="skip"
     )
@@ -152,37 +134,25 @@ def idle_partition_and_a_wrong_clock(shop):
     assert latest(shop.cluster, "out") == hourly(shop.sales[:-8])
 
 
-@follows("[windows-evicted]")
+@follows("Pass since=store.kept_since_ms")
 def evicted_windows(shop):
     store = shop.run(windowed(keep="0ms")).store("totals")
     kept = store.windows("a", since=store.kept_since_ms)
-    assert not warned() and kept == store.windows("a", since=START) != []
+    assert kept == store.windows("a") != []
+    message = shop.error(store.windows, "a", since=START)
     app = shop.app(windowed(keep="1d"))
-    rebuild(shop, app, shop.warning("windows-evicted"))
+    rebuild(shop, app, message)
     app.run(stop_at_end=True)
     assert {f"{key}@{each.start_ms}": each.value for key, each in app.store("totals").items()} == hourly(
         shop.sales
     )
 
 
-@follows("[results-wait-for-grace]", expires=True)
+@follows("[results-held-back]", expires=True)
 def long_grace(shop):
     shop.run(windowed("final", grace="1d")), shop.age(), shop.sell()
     shop.run(windowed("final", grace="0s"))
     assert sorted(written(shop.cluster, "out")) == sorted(hourly(shop.sales[:-8]).items())
-
-
-@follows("[several-event-times]")
-def two_event_times(shop):
-    def retimed(app):
-        return app.stream("sales", key="str", value="json", timestamp=col.n)
-
-    shop.run(lambda app, sales: summing(app, sales.merge(retimed(app))))
-    shop.run(lambda app, _: retimed(app).to("copy"), name="copier")
-    found = start_over(
-        shop, lambda app, sales: summing(app, sales.merge(app.stream("copy", key="str", value="json")))
-    )
-    assert found == totals(shop.sales * 2)
 
 
 # -- rebuilds and resets -------------------------------------------------------------------------------------

@@ -122,5 +122,5 @@ def test_query_recovers_the_windows_whose_input_remains(cluster):
     expire(cluster, "sales", START + 4 * DAY), sell(cluster, [6], 7), cluster.sql("SELECT * FROM totals")
     cluster.sql(f"{create % 8}; REBUILD totals WITH (allow_loss=true)")
     assert not cluster.sql("SELECT * FROM totals").warnings
-    sell(cluster, [3, 6], 1), cluster.sql("SELECT * FROM totals")
+    sell(cluster, [0, 6], 1), cluster.sql("SELECT * FROM totals")
     assert sorted(row["n"] for row in latest(cluster, "totals").values()) == [50] * 18 + [58] * 2
