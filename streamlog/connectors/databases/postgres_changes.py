@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.errors import ConnectorError
 from streamlog.record import Headers, Record
 
 CREATED, UPDATED, DELETED, READ, TRUNCATED = b"c", b"u", b"d", b"r", b"t"
@@ -69,6 +70,11 @@ class Relation(msgspec.Struct, frozen=True):
         for column in self.excluded:
             del row[column]
         return row
+
+    @property
+    def qualified(self) -> str:
+        """The table name with its schema."""
+        return f"{self.schema}.{self.name}"
 
     @property
     def as_written(self) -> str:
@@ -168,6 +174,14 @@ class Changes:
         """The LSN before which a table's changes are skipped because its snapshot has them, by OID."""
         self.ranks: dict[int, int] = {}
         """The order of tables by OID, referenced ones first. Truncations are reported in reverse order."""
+        self.truncated: list[Relation] | None = None
+        """The tables whose tombstones the caller must write before it decodes more.
+
+        If it is None, a truncation becomes a single record instead.
+        """
+        self.end_lsn: int | None = None
+        self.is_finished = False
+        """Whether a transaction has begun that was committed at or after `end_lsn`."""
         self._rows = rows
         self._describe = describe
         self._relations: dict[int, Relation | None] = {}
@@ -196,7 +210,9 @@ class Changes:
 
     def _begin(self, message: bytes) -> None:
         commit_lsn, microseconds, xid = _BEGIN.unpack_from(message, 1)
-        self.transaction = Transaction(commit_lsn, EPOCH_MS + microseconds // 1000, xid)
+        self.is_finished = self.end_lsn is not None and commit_lsn >= self.end_lsn
+        if not self.is_finished:
+            self.transaction = Transaction(commit_lsn, EPOCH_MS + microseconds // 1000, xid)
 
     def _commit(self, message: bytes) -> None:
         _, self.committed_to = _COMMIT.unpack_from(message, 2)
@@ -233,6 +249,7 @@ class Changes:
     def _update(self, message: bytes) -> None:
         if (relation := self._counted(message)) is None:
             return
+        _check_keyed(relation)
         if message[5] == _NEW:
             fields, unchanged, _ = _row(message, 6)
             self._add(relation, UPDATED, fields, unchanged)
@@ -255,6 +272,7 @@ class Changes:
 
     def _delete(self, message: bytes) -> None:
         if (relation := self._counted(message)) is not None:
+            _check_keyed(relation)
             fields, _, _ = _row(message, 6)
             self._remove(relation, self._rows.values(relation, fields))
 
@@ -263,8 +281,12 @@ class Changes:
         if self._is_new():
             oids = struct.unpack_from(f">{count}I", message, 6)
             for oid in sorted(oids, key=lambda oid: -self.ranks.get(oid, 0)):
-                if (relation := self._captured(oid)) is not None:
+                if (relation := self._captured(oid)) is None:
+                    continue
+                if self.truncated is None:
                     self._put(relation, TRUNCATED, truncation_key(relation), None)
+                else:
+                    self.truncated.append(relation)
 
     # -- records ---------------------------------------------------------------------------------------------
 
@@ -323,6 +345,14 @@ class Changes:
             )
         )
         self.size_bytes += len(value or b"")
+
+
+def _check_keyed(relation: Relation) -> None:
+    if not relation.keys:
+        raise ConnectorError(
+            f"table {relation.as_written} has had updates or deletes, which cannot be captured because it has no "
+            "primary key. Add one and copy the table into a new topic"
+        )
 
 
 def _text(message: bytes, at: int) -> tuple[str, int]:

@@ -1,4 +1,4 @@
-"""Check whether PostgreSQL tables can be captured, and describe the changes that the log will not report.
+"""Check whether PostgreSQL tables can be captured, and describe the limits that a user should know of.
 
 Nothing here modifies the database. The checks run before the connector creates a publication or a slot.
 """
@@ -6,7 +6,8 @@ Nothing here modifies the database. The checks run before the connector creates 
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from streamlog.connectors.databases.postgres_publications import is_blocked
@@ -14,7 +15,9 @@ from streamlog.connectors.databases.postgres_tables import GENERATED_SINCE, OPER
 from streamlog.errors import ConfigError, ConnectorError
 
 SERVER_MIN: Final = 130_000
-NEW_SNAPSHOT: Final = "call alter_offsets(NAME) and restart(NAME) to take a new snapshot, into an empty copy"
+NEW_SNAPSHOT: Final = (
+    "reset the connector to take a new snapshot (streamlog connect reset NAME, or alter_offsets)"
+)
 
 _SERVER: Final = "SELECT current_setting('wal_level'), pg_is_in_recovery()"
 _STANDBYS: Final = "SHOW synchronous_standby_names"
@@ -23,35 +26,25 @@ _QUORUM: Final = re.compile(r"\s*any\s", re.IGNORECASE)
 _ANCESTORS: Final = "SELECT relid::oid FROM pg_partition_ancestors(%(oid)s) WHERE relid::oid <> %(oid)s"
 _CHILDREN: Final = """
 WITH RECURSIVE children (oid) AS (
-  SELECT inhrelid FROM pg_inherits WHERE inhparent = %s
+  SELECT inhrelid FROM pg_inherits WHERE inhparent = %(oid)s
   UNION SELECT inhrelid FROM pg_inherits JOIN children ON inhparent = oid
 )
-SELECT oid::regclass::text FROM children WHERE oid <> ALL (%s::oid[]) ORDER BY 1
+SELECT c.oid::regclass::text FROM children JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace
+WHERE c.oid <> ALL (%(listed)s::oid[]) AND (%(publication)s::name IS NULL OR EXISTS (
+  SELECT FROM pg_publication_tables WHERE (pubname, schemaname, tablename) = (%(publication)s::name, nspname, relname)
+)) ORDER BY 1
 """
-_MAY_HIDE_ROWS: Final = """
-SELECT t.oid::regclass::text FROM unnest(%s::oid[]) t (oid)
-WHERE row_security_active(t.oid) AND NOT coalesce((
-  SELECT bool_or(polpermissive AND pg_get_expr(polqual, polrelid) = 'true') AND bool_and(polpermissive)
-  FROM pg_policy WHERE polrelid = t.oid AND polcmd IN ('r', '*') AND EXISTS (
-    SELECT FROM unnest(polroles) role WHERE CASE WHEN role = 0 THEN true ELSE pg_has_role(role, 'USAGE') END
-  )
-), false)
-"""
-"""The tables whose policies apply to the current user, unless they plainly allow reading every row."""
-_FILLED: Final = """
-SELECT FROM pg_attribute WHERE attrelid = ANY (%s::oid[]) AND attname = %s AND pg_relation_size(attrelid) > 0
-  AND (atthasmissing OR %s AND (atthasdef OR attnotnull))
-"""
-"""Finds a column whose addition gave existing rows a value: a constant, or one that needed a table rewrite."""
+"""The children that are not listed, except those that the user's own publication leaves out."""
+_ROW_SECURITY: Final = "check_enable_rls"
+"""The server's function that rejects a query because of `row_security = off`. Its message may be translated."""
 
 
 class Limitation(NamedTuple):
-    """The arguments of a named warning. The default remedy is the catalogue's."""
+    """The arguments of a named warning."""
 
     name: str
     subject: str
     message: str
-    remedy: str | None = None
 
 
 def check_server(connection: Any) -> None:
@@ -97,17 +90,28 @@ def check_topics(tables: list[Table]) -> None:
             )
 
 
-def check_publishable(connection: Any, tables: list[Table]) -> None:
-    """Raise `ConfigError` if no publication could report a table's changes under its name."""
+def check_publishable(connection: Any, tables: list[Table], publication: str | None) -> None:
+    """Raise `ConfigError` if the log would not report the changes to all rows of a table under its name."""
     names = {table.root.oid: table.name for table in tables}
     for table in tables:
         ancestors = [
             oid for (oid,) in connection.execute(_ANCESTORS, {"oid": table.root.oid}) if oid in names
         ]
+        arguments = {"oid": table.root.oid, "listed": [*names], "publication": publication}
         if ancestors:
             problem = f"is a partition of {names[ancestors[0]]!r}; list only one of them"
         elif not table.root.is_logged:
             problem = f"is unlogged, so it has no change log; run ALTER TABLE {table.root.name} SET LOGGED"
+        elif unlogged := [part.name for part in table.parts if not part.is_logged]:
+            problem = (
+                f"has the unlogged or foreign partitions {', '.join(unlogged)}, which have no change log; list the "
+                "other partitions instead, or import the table"
+            )
+        elif not table.is_partitioned and (children := connection.execute(_CHILDREN, arguments).fetchall()):
+            problem = (
+                f"includes the rows of {', '.join(name for (name,) in children)}, which inherit from it; list them "
+                "too, or name a publication that has only the parent"
+            )
         else:
             continue
         raise ConfigError(f"table {table.name!r} {problem}", option="tables", value=table.name)
@@ -130,129 +134,66 @@ def check_readable(connection: Any, tables: list[Table]) -> None:
     from psycopg.errors import InsufficientPrivilege
 
     for table in tables:
-        if restricted := _restricted(connection, table):
-            raise ConnectorError(
-                f"row-level security may hide rows of {restricted} from the snapshot, although the change log "
-                f"includes every row. Run ALTER ROLE {quoted(connection.info.user)} BYPASSRLS, and use a row "
-                "filter in a publication to leave rows out"
-            )
         columns = ", ".join(["ctid", "xmin", *map(quoted, table.relation.columns)])
         condition = (table.membership and table.membership.row_filter) or "true"
         for part in table.parts:
             try:
                 connection.execute(f"SELECT {columns} FROM ONLY {part.name} WHERE {condition} LIMIT 0")
             except InsufficientPrivilege as error:
+                if error.diag.source_function == _ROW_SECURITY:
+                    raise
                 raise ConnectorError(
                     f"cannot read {part.name} for the snapshot: {error}. The user needs USAGE on the schema and "
                     f"SELECT on the table, or on the columns ({columns}) and those of the row filter"
                 ) from None
 
 
+@contextmanager
+def row_security_errors(connection: Any) -> Iterator[None]:
+    """Add the remedy to the server's error for a query from which policies could hide rows."""
+    from psycopg.errors import InsufficientPrivilege
+
+    user = connection.info.user
+    try:
+        yield
+    except InsufficientPrivilege as error:
+        if error.diag.source_function != _ROW_SECURITY:
+            raise
+        raise ConnectorError(
+            f"{error.diag.message_primary}, but the change log includes every row. Run ALTER ROLE {quoted(user)} "
+            "BYPASSRLS, and use a publication with a row filter to leave rows out"
+        ) from None
+
+
 def limitations(connection: Any, tables: list[Table], owns_publication: bool) -> Iterator[Limitation]:
-    """Yield each way in which a copy of the tables can differ from them."""
+    """Yield the effects of the server's settings and of the user's own publication."""
     [(standbys,)] = connection.execute(_STANDBYS).fetchall()
     if _ANY_STANDBY.search(standbys):
         yield Limitation("cdc-synchronous-standby", "the server", _standby_message(standbys))
-    oids = [table.root.oid for table in tables]
     for table in tables:
-        subject = f"table {table.name}"
-        yield from _operation_limitations(table, subject, owns_publication)
-        if table.unpublished_generated:
-            is_supported = connection.info.server_version >= GENERATED_SINCE
-            rule = (
-                "only stored ones, if the publication says so" if is_supported else "none before version 18"
+        if (membership := table.membership) is None:
+            continue
+        effects = []
+        missing = [operation.upper() for operation in OPERATIONS if operation not in membership.operations]
+        if missing and not owns_publication:
+            effects.append(f"does not publish {', '.join(missing)}, so a copy misses those changes")
+        if is_blocked(table):
+            effects.append(
+                f"makes PostgreSQL reject its updates and deletes, because {table.identity_problem}"
             )
-            columns = ", ".join(table.unpublished_generated)
+        if effects:
+            message = f"the publication {membership.publication!r} {', and '.join(effects)}"
+            yield Limitation("cdc-publication", f"table {table.name}", message)
+
+
+def generated_columns(connection: Any, tables: list[Table]) -> Iterator[Limitation]:
+    """Yield the tables that have generated columns which the log omits."""
+    is_supported = connection.info.server_version >= GENERATED_SINCE
+    rule = "only stored ones, if the publication says so" if is_supported else "none before version 18"
+    for table in tables:
+        if columns := ", ".join(table.unpublished_generated):
             message = f"records omit the generated columns {columns} (PostgreSQL publishes {rule})"
-            yield Limitation("cdc-generated-columns", subject, message)
-        if table.is_partitioned:
-            yield from _partition_limitations(table, subject)
-        elif children := [name for (name,) in connection.execute(_CHILDREN, [table.root.oid, oids])]:
-            message = (
-                f"rows of {', '.join(children)} are not copied with {table.name}, from which they inherit"
-            )
-            yield Limitation("cdc-inherited-tables", subject, message)
-        if restricted := _restricted(connection, table):
-            message = (
-                f"row-level security may hide rows of {restricted} from the connector, so rows or their large "
-                "values can be missing"
-            )
-            remedy = f"Run ALTER ROLE {quoted(connection.info.user)} BYPASSRLS"
-            yield Limitation("cdc-row-security", subject, message, remedy)
-
-
-def layout(table: Table) -> dict[str, Any]:
-    """Return the part of a position from which `column_changes` detects an altered table."""
-    return {
-        "columns": table.columns_by_number,
-        "file": min((part.file or 0 for part in table.parts), default=0),
-    }
-
-
-def column_changes(
-    connection: Any, table: Table, before: dict[str, Any], completed: Container[str]
-) -> Iterator[Limitation]:
-    """Yield the columns that have received values outside the log since `before`, an earlier `layout`.
-
-    The `completed` columns are omitted, because readers give earlier rows their defaults.
-    """
-    oids, is_rewritten = [part.oid for part in table.parts], layout(table)["file"] != before["file"]
-    for number, name in table.columns_by_number.items():
-        old = before["columns"].get(number)
-        if old == name or name in completed or name in table.relation.excluded:
-            continue
-        if not (old or connection.execute(_FILLED, [oids, name, is_rewritten]).fetchall()):
-            continue
-        change = f"renamed from {old!r}" if old else "added with a default"
-        message = f"it was {change}, so rows that were copied earlier lack its values"
-        update = f"run UPDATE {table.root.name} SET {quoted(name)} = {quoted(name)} in the source"
-        needs_snapshot = table.identity_problem or table.relation.columns.index(name) in table.relation.keys
-        remedy = "To correct a copy, " + (NEW_SNAPSHOT if needs_snapshot else f"{update}, or {NEW_SNAPSHOT}")
-        yield Limitation("cdc-column-changed", f"column {name!r} of table {table.name}", message, remedy)
-
-
-def _operation_limitations(table: Table, subject: str, owns_publication: bool) -> Iterator[Limitation]:
-    membership, problem = table.membership, table.identity_problem
-    if membership is None:
-        return
-    if is_blocked(table):
-        message = (
-            f"PostgreSQL rejects updates and deletes of {table.name} for all clients, because the publication "
-            f"{membership.publication!r} includes them and {problem}"
-        )
-        yield Limitation("cdc-blocks-updates", subject, message)
-    elif problem:
-        message = f"a copy of {table.name} receives new rows but cannot follow updates and deletes, because {problem}"
-        yield Limitation("cdc-no-replica-identity", subject, message)
-    missing = [operation.upper() for operation in OPERATIONS if operation not in membership.operations]
-    if missing and not owns_publication:
-        message = (
-            f"a copy will miss changes, because the publication {membership.publication!r} "
-            f"does not publish {', '.join(missing)}"
-        )
-        yield Limitation("cdc-unpublished-operations", subject, message)
-
-
-def _partition_limitations(table: Table, subject: str) -> Iterator[Limitation]:
-    message = (
-        "it is partitioned, and PostgreSQL does not report rows that are added or removed by "
-        "attaching, detaching, dropping or truncating a partition"
-    )
-    yield Limitation("cdc-partitioned-table", subject, message, f"After such a change, {NEW_SNAPSHOT}")
-    if unlogged := [part.name for part in table.parts if not part.is_logged]:
-        message = f"changes are not copied for its unlogged or foreign partitions {', '.join(unlogged)}"
-        yield Limitation("cdc-unlogged-partitions", subject, message)
-    if table.relation.keys and (table.relation.is_key_deferrable or table.root.identity == "i"):
-        yield Limitation(
-            "cdc-partition-identity", subject, "new partitions do not inherit its replica identity"
-        )
-
-
-def _restricted(connection: Any, table: Table) -> str | None:
-    """Return the name of the table, or of a partition, if row-level security may hide some of its rows."""
-    oids = [table.root.oid, *(part.oid for part in table.parts)]
-    row = connection.execute(_MAY_HIDE_ROWS, [oids]).fetchone()
-    return None if row is None else str(row[0])
+            yield Limitation("cdc-generated-columns", f"table {table.name}", message)
 
 
 def _standby_message(names: str) -> str:

@@ -67,7 +67,7 @@ class CapturedColumns:
         self, table: Table, stored: Mapping[str, SourceTable], layout: Mapping[str, Any] | None
     ) -> SourceTable:
         relation = table.relation
-        qualified = f"{relation.schema}.{relation.name}"
+        qualified = relation.qualified
         numbers = table.columns_by_number if layout is None else layout["columns"]
         before = stored.get(qualified) or SourceTable(
             tuple(SourceColumn(name, number=int(number)) for number, name in numbers.items()),

@@ -1,4 +1,4 @@
-"""Read the initial snapshot of PostgreSQL tables.
+"""Read a snapshot of PostgreSQL tables, at first or after a migration.
 
 The snapshot sees the database as of the slot's start LSN. After an interruption, the scan resumes in the same
 data file after the last row. It skips rows written since the snapshot, because the log contains them. Each
@@ -8,10 +8,14 @@ row is therefore delivered once. The position has these fields until the snapsho
     files {"16385": 16390}    the file node of each table or partition, by OID
     order [16385, ...]        the order in which they are read; ascending OIDs if the field is absent
     after [16385, "(7,12)"]   the OID being read, and the ctid of the last row read
+    again [16385]             the tables that the topic already has, whose rows are marked as updates
+    sweep [16385]             the tables whose missing rows have yet to get tombstones, before any row is read
+
+Any later snapshot can tell which rows are missing, because the log corrects each key that has changed since.
 
 ALTER TABLE, VACUUM FULL and TRUNCATE can give a table a new file, in which neither ctids nor transaction IDs
 mean what they did. If that happens before the table has been read completely, it starts again from a later
-snapshot. A truncation record retracts the rows already delivered, and the table's changes up to the later
+snapshot, and its changes up to that
 snapshot are skipped in the log. Tables connected to it by foreign keys start again too, or their older changes
 would cascade to its newer rows in a copy.
 
@@ -20,22 +24,15 @@ would cascade to its newer rows in a copy.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.postgres_changes import (
-    READ,
-    TRUNCATED,
-    Relation,
-    headers_of,
-    key_of,
-    truncation_key,
-)
+from streamlog.connectors.databases.postgres_changes import READ, UPDATED, Relation, headers_of, key_of
 from streamlog.connectors.databases.postgres_tables import Table, quoted
 from streamlog.connectors.running.source import Batch
-from streamlog.record import Record
+from streamlog.record import Headers, Record
 
 ROWS_MAX: Final = 5_000
 BYTES_MAX: Final = 4 * 1024 * 1024
@@ -48,7 +45,7 @@ SET LOCAL enable_seqscan = on; SET LOCAL enable_indexscan = off; SET LOCAL enabl
 
 Position = dict[str, Any]
 
-_FIELDS: Final = ("snapshot", "files", "order", "after")
+_FIELDS: Final = ("snapshot", "files", "order", "after", "again", "sweep")
 _BEFORE_FIRST_ROW: Final = "(0,0)"
 _NOW: Final = "SELECT pg_current_snapshot()::text, (extract(epoch FROM now()) * 1000)::bigint"
 _DISTANCE: Final = "((xmin::text::bigint - {first}) & 4294967295)"
@@ -57,6 +54,24 @@ _WRITTEN_SINCE: Final = f"""
 AND ({_DISTANCE} >= {{count}} OR {_DISTANCE} = ANY ('{{{{{{open}}}}}}'))
 """
 """The template for `_written_since`. The transaction IDs stored in rows have 32 bits and wrap around."""
+_NAMES: Final = """
+SELECT n::text, (pg_identify_object_as_address('pg_class'::regclass, %s, n)).object_names[3] FROM unnest(%s::int[]) n
+"""
+"""Selects the names that a query resolves. Those in `pg_attribute` are as old as the snapshot."""
+
+
+class OutdatedError(Exception):
+    """A table was rewritten or has had a column renamed since the transaction began."""
+
+
+def now_ms_of(connection: Any) -> int:
+    """Return the time at which the open transaction began."""
+    return int(connection.execute(_NOW).fetchone()[1])
+
+
+def finished(position: Position) -> Position:
+    """Return a position without the fields of its snapshot."""
+    return {name: value for name, value in position.items() if name not in _FIELDS}
 
 
 def start_snapshot(connection: Any, tables: list[Table]) -> Position:
@@ -75,25 +90,15 @@ def rewritten(tables: list[Table], position: Position) -> list[Table]:
     ]
 
 
-def restart_tables(
-    connection: Any, tables: list[Table], position: Position, lsn: str
-) -> tuple[list[Record], Position]:
-    """Plan to read tables again, in their order, in the open transaction, whose snapshot was taken at `lsn`.
-
-    Returns:
-        A truncation record for each of them that may have delivered rows, and the new position.
-    """
-    [(snapshot, now_ms)] = connection.execute(_NOW).fetchall()
+def restart_tables(connection: Any, tables: list[Table], position: Position, lsn: str) -> Position:
+    """Plan to read tables again, in their order, in the open transaction, whose snapshot was taken at `lsn`."""
+    [(snapshot, _)] = connection.execute(_NOW).fetchall()
     order, index = _progress(position)
-    begun = set(order[: index + 1] if "after" in position else ())
-    records = [
-        Record(
-            topic=table.relation.topic,
-            key=truncation_key(table.relation),
-            headers=headers_of(table.relation, TRUNCATED, None, now_ms),
-        )
-        for table in reversed(tables)
-        if any(part.oid in begun for part in table.parts)
+    unread = set(order[index + ("after" in position) :])
+    begun = [
+        table.root.oid
+        for table in tables
+        if table.root.oid in position.get("again", ()) or any(part.oid not in unread for part in table.parts)
     ]
     files = _files(tables)
     oids = [int(oid) for oid in files]
@@ -107,21 +112,33 @@ def restart_tables(
         "files": {**position["files"], **files},
         "order": [*before, *oids, *after],
         "reread": {**position.get("reread", {}), **reread},
+        **{field: sorted({*position.get(field, ()), *begun}) for field in ("again", "sweep")},
     }
     if start == index and "after" in position:
         position["after"] = [oids[0], _BEFORE_FIRST_ROW]
-    return records, position
+    return position
 
 
-def read_snapshot(
-    connection: Any, tables: list[Table], position: Position
-) -> Generator[Batch, None, Position]:
-    """Yield the rest of the snapshot in batches, using the connection's open transaction.
+def read_keys(connection: Any, table: Table) -> Iterator[bytes | None]:
+    """Yield the record keys of a table's published rows, using the open transaction. Raises `OutdatedError`."""
+    relation = table.relation
+    narrow = msgspec.structs.replace(
+        relation,
+        columns=tuple(relation.columns[index] for index in relation.keys),
+        types=tuple(relation.types[index] for index in relation.keys),
+        keys=tuple(range(len(relation.keys))),
+        excluded=(),
+    )
+    connection.execute("SAVEPOINT keys")
+    for part in table.parts:
+        if name := _locked(connection, table, part.oid, part.file):
+            for records, _ in _scan(connection, name, narrow, _row_filter(table), ()):
+                yield from (record.key for record in records)
+    connection.execute("ROLLBACK TO keys")
 
-    Returns:
-        The position without the snapshot's fields. If the scan has stopped at a rewritten table, the position
-        of the last batch is returned instead.
-    """
+
+def read_snapshot(connection: Any, tables: list[Table], position: Position) -> Iterator[Batch]:
+    """Yield the rest of the snapshot in batches, using the open transaction. Raises `OutdatedError`."""
     [(current, now_ms)] = connection.execute(_NOW).fetchall()
     by_part = {part.oid: table for table in tables for part in table.parts}
     order, index = _progress(position)
@@ -129,25 +146,35 @@ def read_snapshot(
     connection.execute(_IN_ORDER)
     connection.execute("SAVEPOINT unlocked")
     for oid in order[index:]:
-        [(name,)] = connection.execute("SELECT %s::regclass::text", [oid]).fetchall()
-        if oid not in by_part or name.isdigit():  # the partition was detached or dropped
+        table = by_part.get(oid)  # the partition may have been detached
+        if table is None or not (name := _locked(connection, table, oid, position["files"][str(oid)])):
             continue
-        connection.execute(f"SELECT FROM ONLY {name} LIMIT 0")  # takes the lock that prevents a rewrite
-        [(file,)] = connection.execute("SELECT pg_relation_filenode(%s)", [oid]).fetchall()
-        if file != position["files"][str(oid)]:
-            return position
-        table = by_part[oid]
         snapshot = position.get("reread", {}).get(str(table.root.oid), position)["snapshot"]
-        conditions = [f"ctid > '{last_ctid}'"] if oid == resumed else []
+        conditions = _row_filter(table) + [f"ctid > '{last_ctid}'"] * (oid == resumed)
         if snapshot != current:
             conditions.append(f"NOT ({_written_since(snapshot)})")
-        if table.membership and table.membership.row_filter:
-            conditions.append(f"({table.membership.row_filter})")
-        for records, ctid in _scan(connection, name, table.relation, " AND ".join(conditions), now_ms):
-            position = {**position, "after": [oid, ctid]}
-            yield records, position
+        operation = UPDATED if table.root.oid in position.get("again", ()) else READ
+        headers = headers_of(table.relation, operation, None, now_ms)
+        for records, ctid in _scan(connection, name, table.relation, conditions, headers):
+            yield records, {**position, "after": [oid, ctid]}
         connection.execute("ROLLBACK TO unlocked")  # the application's DDL need not wait for the other tables
-    return {name: value for name, value in position.items() if name not in _FIELDS}
+
+
+def _locked(connection: Any, table: Table, oid: int, file: int | None) -> str | None:
+    """Take the lock that prevents migrations of a table's part, and return its name, or None if it was dropped."""
+    [(name,)] = connection.execute("SELECT %s::regclass::text", [oid]).fetchall()
+    if name.isdigit():
+        return None
+    connection.execute(f"SELECT FROM ONLY {name} LIMIT 0")
+    [(current,)] = connection.execute("SELECT pg_relation_filenode(%s)", [oid]).fetchall()
+    names = connection.execute(_NAMES, [table.root.oid, [*map(int, table.columns_by_number)]]).fetchall()
+    if current != file or dict(names) != table.columns_by_number:
+        raise OutdatedError
+    return str(name)
+
+
+def _row_filter(table: Table) -> list[str]:
+    return [f"({table.membership.row_filter})"] if table.membership and table.membership.row_filter else []
 
 
 def _files(tables: list[Table]) -> dict[str, int | None]:
@@ -171,12 +198,13 @@ def _written_since(snapshot: str) -> str:
 
 
 def _scan(
-    connection: Any, name: str, relation: Relation, condition: str, now_ms: int
+    connection: Any, name: str, relation: Relation, conditions: list[str], headers: Headers
 ) -> Iterator[tuple[list[Record], str]]:
     """Yield the records of one table or partition in batches, each with the ctid of its last row."""
     columns = ", ".join(["ctid::text", *map(quoted, relation.columns)])
-    statement = f"COPY (SELECT {columns} FROM ONLY {name} WHERE {condition or 'true'}) TO STDOUT"
-    headers = headers_of(relation, READ, None, now_ms)
+    statement = (
+        f"COPY (SELECT {columns} FROM ONLY {name} WHERE {' AND '.join(conditions) or 'true'}) TO STDOUT"
+    )
     records: list[Record] = []
     size_bytes, ctid = 0, ""
     with connection.cursor() as cursor, cursor.copy(statement) as copy:

@@ -7,8 +7,9 @@
 The replication slot makes the database retain its log until the connector has read it. The slot follows the
 connector's position, and after a crash the log is read again from there.
 
-A table that is added later gets a snapshot of its own, and its earlier changes in the log are skipped. The
-other tables catch up first, because its rows may reference their new ones.
+A table that is added later, or that a migration has changed outside the log, gets a snapshot of its own; see
+`postgres_layouts.py`. The log is first streamed up to exactly that snapshot, so that no change is lost or repeated.
+Until then, the position's field `stale` maps the OIDs of such tables to whether their topic may have missing keys.
 
 Invariant: only stored changes are confirmed to the server. If the slot is ahead of the stored position, it
 was read by another client or recreated. Changes have then been lost, and the connector stops with an error.
@@ -21,14 +22,25 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
+
+import msgspec
 
 from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
+from streamlog.connectors.databases import postgres_layouts as layouts
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.postgres_changes import Changes, Relation, TextRowDecoder
+from streamlog.connectors.databases.postgres_changes import (
+    DELETED,
+    TRUNCATED,
+    Changes,
+    Relation,
+    TextRowDecoder,
+    headers_of,
+    truncation_key,
+)
 from streamlog.connectors.databases.postgres_columns import CapturedColumns
 from streamlog.connectors.databases.postgres_exclusions import FIELD, Exclusions
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
@@ -37,7 +49,11 @@ from streamlog.connectors.databases.postgres_rows import complete, wait_until_vi
 from streamlog.connectors.databases.postgres_snapshot import (
     BYTES_MAX,
     ROWS_MAX,
+    OutdatedError,
     Position,
+    finished,
+    now_ms_of,
+    read_keys,
     read_snapshot,
     restart_tables,
     rewritten,
@@ -47,12 +63,14 @@ from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.databases.postgresql import PostgreSql
 from streamlog.connectors.databases.source_dialects import source_dialect
+from streamlog.connectors.databases.topic_rows import TopicRows
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
 from streamlog.connectors.running.row_descriptions import described_rows
-from streamlog.connectors.running.source import Batch, Source
+from streamlog.connectors.running.source import Batch, Deletions, Source
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import types_of
+from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
@@ -72,7 +90,7 @@ TIMEOUTS: Final = {
 """Connection timeouts in seconds and keepalive settings, which detect a server that fails silently."""
 DETAILS_MS: Final = 1_000
 """The time for which the result of `details` is cached."""
-RECHECK_MS: Final = 10_000
+RECHECK_MS: Final = 2_000
 RECHECK_FACTOR: Final = 100
 """The tables are checked again after `RECHECK_MS`, or after this multiple of the last check's duration."""
 SLOT_POLL_MS: Final = 20
@@ -90,9 +108,9 @@ _SECRET: Final = re.compile("password|secret|_key|conninfo")
 """Matches the connection parameters that a position must not store."""
 _SYSTEM: Final = "SELECT system_identifier::text FROM pg_control_system()"
 _BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
-_SESSION_OPTIONS: Final = "-c synchronous_commit=local"
-"""The connector's own commits never wait for a standby."""
-_NEW_SNAPSHOT: Final = f"To correct the copy, {checks.NEW_SNAPSHOT}"
+_SESSION_OPTIONS: Final = "-c synchronous_commit=local -c row_security=off"
+"""The connector's own commits never wait for a standby, and a query fails instead of omitting rows."""
+_OLDEST: Final = "SELECT pg_snapshot_xmin(pg_current_snapshot())::text::bigint"
 
 
 def postgres(
@@ -105,12 +123,12 @@ def postgres(
 ) -> PostgresSource:
     """Create a source that reads a snapshot of PostgreSQL tables and then every change to them.
 
-    The tables are checked before anything is created in the database. Changes that PostgreSQL cannot report,
-    such as updates of a table without a primary key, are logged as warnings when the connector starts.
+    The tables are checked before anything is created in the database. A table is read again after a migration
+    that changes its rows, and the connector stops for changes that it cannot follow.
 
-    Transactions of more than 2,500 rows arrive in parts. Large values that an update leaves unchanged are read
-    from the table, unless it has `REPLICA IDENTITY FULL`. If the row has been deleted since, the record omits
-    them and lists them in the header `__unavailable`.
+    Transactions with a `TRUNCATE` or more than 2,500 rows arrive in parts. Large values that an update leaves
+    unchanged are read from the table, unless it has `REPLICA IDENTITY FULL`. If the row has been deleted since,
+    the record omits them and lists them in the header `__unavailable`.
 
     Values can be written back to columns of the same types, with these exceptions: arrays lose custom lower
     bounds, a `json[]` of arrays becomes multidimensional, JSON's `null` becomes NULL, and `-0` becomes `0`. For
@@ -184,6 +202,10 @@ class PostgresSource(Source):
         self._details: dict[str, Any] = {}
         self._details_ms = 0
         self._warnings: list[str] = []
+        self._topic_rows: dict[str, TopicRows] = {}
+        self._logged: list[Relation] = []
+        """The definitions in the log since the last check that differ from the catalog's."""
+        self._is_ending = self._is_checked = False
 
     def attach(self, destination: Destination) -> None:
         """Set the topic and derive a slot name that is unique to this connector and cluster."""
@@ -218,15 +240,25 @@ class PostgresSource(Source):
             self._details_ms = now_ms
         return {**self._details, "warnings": [*self._warnings]} if self._warnings else self._details
 
+    def expects_more(self) -> bool:
+        """Continue until the tables were checked at the end of the log, which does not show every migration."""
+        self._is_ending = True
+        return not self._is_checked
+
     def __call__(self, position: Position | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        with self._database.errors(), self._connected() as connection:
+        self._is_ending = False
+        with self._database.errors(), self._connected() as connection, checks.row_security_errors(connection):
             checks.check_server(connection)
             cluster = self.destination.cluster if self.destination else None
             exclusions = Exclusions(self._excluded, connection, cluster, position or {})
-            with closing(self._batches(connection, exclusions, position)) as batches:
-                for records, reached in batches:
-                    yield records, {**reached, FIELD: exclusions.stored} if exclusions.stored else reached
+            try:
+                with closing(self._batches(connection, exclusions, position)) as batches:
+                    for records, reached in batches:
+                        yield records, {**reached, FIELD: exclusions.stored} if exclusions.stored else reached
+            finally:
+                while self._topic_rows:
+                    self._topic_rows.popitem()[1].close()
 
     def _check_excluded(self, catalog: Catalog) -> None:
         relations = [table.relation for table in catalog.tables()]
@@ -244,6 +276,7 @@ class PostgresSource(Source):
         catalog = self._catalog(connection, exclusions, self._names, position)
         if self._excluded:
             self._check_excluded(catalog)
+        added = []
         if position is None:
             position = self._begin(connection, catalog)
         else:
@@ -251,32 +284,27 @@ class PostgresSource(Source):
             added = [name for name in self._names if name not in names]
             catalog = self._catalog(connection, exclusions, names, position)
             position = self._resume(connection, catalog, position)
-            if added:
-                end = _select_lsn(connection, "SELECT pg_current_wal_flush_lsn()::text")
-                position = yield from self._copy(connection, catalog, position, end)
-                if len(names) == 1:
-                    position = {**position, "only_table": position["tables"][0]}
-                catalog = self._catalog(connection, exclusions, [*names, *added], position)
-                position = self._add_tables(connection, catalog, position)
-        yield from self._copy(connection, catalog, position)
-
-    def _copy(
-        self, connection: Any, catalog: Catalog, position: Position, end: int | None = None
-    ) -> Generator[Batch, None, Position]:
-        """Yield the rest of the snapshot and then the log, up to the LSN `end` if there is one."""
-        for table in catalog.referenced_first():
-            self._open_topic(table.relation)
         position = yield from self._snapshot(connection, catalog, position)
-        self._columns(connection, catalog).store(catalog.referenced_first(), position)
-        self._wait_for_slot(connection)
-        with closing(ChangeLog(self._arguments())) as log:
-            log.start(self._slot, position["lsn"], catalog.publications, connection)
-            for records, reached in self._changes(connection, catalog, log, position):
-                if end is not None and (not records or parse_lsn(position["lsn"]) >= end):
-                    break
-                position = dict(reached)
-                yield records, position
-        return position
+        if added:
+            only = {"only_table": position["tables"][0]} if len(names) == 1 else {}
+            earlier, catalog = (
+                catalog,
+                self._catalog(connection, exclusions, [*names, *added], position | only),
+            )
+            tables = catalog.tables()
+            self._check_tables(connection, tables)
+            if self._publication is None:
+                Publications(connection, self._slot).add(tables[len(names) :])
+            position = yield from self._next_snapshot(connection, earlier, catalog, position)
+            position = yield from self._snapshot(connection, catalog, position | only)
+        while True:
+            if "stale" not in position:
+                position = yield from self._stream(connection, catalog, position)
+            position = yield from self._next_snapshot(connection, catalog, catalog, position)
+            position = yield from self._snapshot(connection, catalog, position)
+
+    def _location(self, relation: Relation) -> tuple[str, str]:
+        return source_dialect(self._database).location(), relation.qualified
 
     def _open_topic(self, relation: Relation) -> None:
         """Create and describe the topic of a table."""
@@ -287,11 +315,38 @@ class PostgresSource(Source):
         is_alone = self.names_topics or len(self._names) == 1
         keys = [relation.columns[index] for index in relation.keys] if is_alone else []
         key_types = {name: types.specs.get(name) if types else None for name in keys}
-        location = source_dialect(self._database).location(), f"{relation.schema}.{relation.name}"
-        rows = described_rows(
-            key_types, is_object=True, is_unique=True, location=location if is_alone else None
-        )
-        self.destination.describe(topic, rows)
+        location = self._location(relation) if is_alone else None
+        rows = described_rows(key_types, is_object=True, is_unique=True, location=location)
+        self.destination.describe(topic, rows, deletes_old_keys=is_alone)
+
+    def _rows_of(self, relation: Relation) -> TopicRows:
+        assert self.destination is not None
+        topic = relation.topic or self._topic
+        if topic not in self._topic_rows:
+            self.destination.open_table(topic)
+            self._topic_rows[topic] = TopicRows(self.destination, topic)
+        return self._topic_rows[topic]
+
+    def _with_rows(self, tables: list[Table], is_added: bool) -> list[int]:
+        """Return the OIDs of the new tables of which the topic has rows, as after a reset."""
+        found = []
+        for table in tables if self.destination is not None else ():
+            rows, location = self._rows_of(table.relation), self._location(table.relation)
+            if rows.owns_rows(location, is_new=is_added or rows.is_new_source(location)):
+                found.append(table.root.oid)
+        return found
+
+    def _deletions(
+        self, relation: Relation, keys: Iterable[bytes | None], transaction: int | None, timestamp: int
+    ) -> Iterator[list[Record]]:
+        """Yield batches of tombstones for the topic's rows of a table that have none of these keys."""
+        if self.destination is None:  # a user's function calls the source, so the topic is unknown
+            headers = headers_of(relation, TRUNCATED, transaction, timestamp)
+            yield [Record(topic=relation.topic, key=truncation_key(relation), headers=headers)]
+        elif (rows := self._rows_of(relation)).owns_rows(self._location(relation)):
+            yield from rows.deletions(
+                relation.qualified, keys, headers_of(relation, DELETED, transaction, timestamp)
+            )
 
     def _columns(self, connection: Any, catalog: Catalog) -> CapturedColumns:
         return CapturedColumns(connection, catalog, self.destination)
@@ -345,31 +400,42 @@ class PostgresSource(Source):
         return [names[name] for name in position["tables"]]
 
     def _check_tables(self, connection: Any, tables: list[Table]) -> None:
-        checks.check_publishable(connection, tables)
+        checks.check_publishable(connection, tables, self._publication)
         if self._publication is not None:
             checks.check_published(connection, self._publication, tables)
         checks.check_topics(tables)
         checks.check_readable(connection, tables)
 
-    def _add_tables(self, connection: Any, catalog: Catalog, position: Position) -> Position:
-        """Publish the tables that `position` lacks, open a transaction on their snapshot, and add them to it."""
-        tables = catalog.tables()
-        self._check_tables(connection, tables)
-        if self._publication is None:
-            Publications(connection, self._slot).add(tables[len(position["tables"]) :])
+    def _next_snapshot(
+        self, connection: Any, earlier: Catalog, catalog: Catalog, position: Position
+    ) -> Generator[Batch, None, Position]:
+        """Yield the log up to a new snapshot, and open a transaction on that for the stale and the added tables.
+
+        `earlier` has the position's tables, and `catalog` the added ones too.
+        """
         with closing(ChangeLog(self._arguments())) as log:
             lsn, snapshot = log.create_slot(None)
+            position = yield from self._stream(connection, earlier, position, parse_lsn(lsn))
             _import_snapshot(connection, snapshot)
         with _locks_released(connection):
-            reviewed = self._reviewed(connection, catalog, catalog.tables(), position)
-        added = [table for table in catalog.referenced_first() if table.name not in position["tables"]]
-        return restart_tables(connection, added, {**reviewed, **start_snapshot(connection, [])}, lsn)[1]
+            tables = catalog.tables()
+            added = tables[len(position["tables"]) :]
+            position = self._reviewed(connection, catalog, tables, position)
+        self._warn(checks.generated_columns(connection, added))
+        position.pop("reread", None)
+        position["lsn"] = max(position["lsn"], lsn, key=parse_lsn)  # past the changes to the added tables
+        stale = {int(oid): loses_keys for oid, loses_keys in position.pop("stale", {}).items()}
+        stale |= dict.fromkeys(self._with_rows(added, is_added=True), True)
+        read = [table for table in catalog.referenced_first() if table in added or table.root.oid in stale]
+        sweep = [oid for oid in stale if stale[oid]]
+        return {**position, **start_snapshot(connection, read), "again": [*stale], "sweep": sweep}
 
     def _begin(self, connection: Any, catalog: Catalog) -> Position:
         """Check the tables, recreate the slot, open a transaction on its snapshot, and return the position."""
         tables = catalog.tables()
         checks.check_standby_names(connection)
         self._check_tables(connection, tables)
+        again = self._with_rows(tables, is_added=False)
         with closing(ChangeLog(self._arguments())) as log:  # fails if the user lacks REPLICATION
             self._wait_for_slot(connection)
             connection.execute(_DROP_SLOT, [self._slot])
@@ -379,6 +445,8 @@ class PostgresSource(Source):
         with _locks_released(connection):
             tables = catalog.tables()  # a table may have gained a partition
             self._warn(checks.limitations(connection, tables, self._publication is None))
+            self._warn(checks.generated_columns(connection, tables))
+            current = [layouts.layout_of(connection, table, None) for table in tables]
         if connection.execute("SHOW max_slot_wal_keep_size").fetchone() == ("-1",):
             message = (
                 "whenever it is not running, its replication slot makes PostgreSQL retain WAL without limit, which "
@@ -389,8 +457,11 @@ class PostgresSource(Source):
         return {
             "database": system,
             "lsn": lsn,
-            **self._identifiers(tables),
+            "checked": [lsn, _oldest_transaction(connection)],
+            **self._identifiers(tables, current),
             **start_snapshot(connection, catalog.referenced_first()),
+            "again": again,
+            "sweep": again,
         }
 
     @contextmanager
@@ -414,34 +485,35 @@ class PostgresSource(Source):
         Raises:
             ConnectorError: Changes have been lost.
         """
-        tables = self._current_tables(connection, catalog)
-        checks.check_topics(tables)
-        if cause := self._slot_problem(connection, position) or self._table_problem(tables, position):
-            raise ConnectorError(f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}")
-        if "snapshot" in position:
-            checks.check_readable(connection, tables)
-        return self._reviewed(connection, catalog, tables, position)
+        if cause := self._slot_problem(connection, position):
+            raise _changes_lost(cause)
+        position = self._checked(connection, catalog, position, "0")
+        if "snapshot" in position or "stale" in position:
+            checks.check_readable(connection, catalog.referenced_first())
+        return position
 
-    def _current_tables(self, connection: Any, catalog: Catalog) -> list[Table]:
-        """Look up the tables, after making sure that the connector's publication does not block updates."""
-        tables = catalog.tables()
-        if self._publication is None and Publications(connection, self._slot).unblock_updates(tables):
-            return catalog.tables()
-        return tables
+    def _checked(self, connection: Any, catalog: Catalog, position: Position, lock_timeout: str) -> Position:
+        """Look up and review the tables, after making sure that the connector's publication does not block updates."""
+        with _repeatable_read(connection, lock_timeout):
+            tables = catalog.tables()
+            if self._publication is not None or not Publications(connection, self._slot).unblock_updates(
+                tables
+            ):
+                return self._reviewed(connection, catalog, tables, position)
+        with _repeatable_read(connection, lock_timeout):  # an error must not undo that repair
+            return self._reviewed(connection, catalog, catalog.tables(), position)
 
-    def _identifiers(self, tables: list[Table]) -> Position:
+    def _identifiers(self, tables: list[Table], current: list[layouts.Layout]) -> Position:
         """Return the position fields that locate the slot, and reveal a replaced, altered or republished table."""
         url = self._database.engine.url._replace(password=None)
-        identifiers: Position = {
+        return {
             "slot": self._slot,
             "url": str(url.difference_update_query(name for name in url.query if _SECRET.search(name))),
             "tables": [table.name for table in tables],
             "oids": [table.root.oid for table in tables],
-            "layouts": [checks.layout(table) for table in tables],
+            "layouts": msgspec.to_builtins(current),
+            "memberships": [table.membership and table.membership.oid for table in tables],
         }
-        if self._publication is not None:
-            identifiers["memberships"] = [table.membership and table.membership.oid for table in tables]
-        return identifiers
 
     def _slot_problem(self, connection: Any, position: Position) -> str | None:
         """Return the reason why the slot cannot supply the log after `position`, if there is one."""
@@ -463,7 +535,7 @@ class PostgresSource(Source):
     def _table_problem(self, tables: list[Table], position: Position) -> str | None:
         """Return the reason why the log lacks changes to a table, if there is one."""
         oids = position.get("oids") or [table.root.oid for table in tables]
-        for table, oid in zip(tables, oids, strict=True):
+        for table, oid in zip(tables, oids, strict=False):
             if table.membership is None:
                 publication = self._publication or self._slot
                 return f"publication {publication!r} does not have {table.name}: the table was recreated or removed"
@@ -478,29 +550,60 @@ class PostgresSource(Source):
     def _reviewed(
         self, connection: Any, catalog: Catalog, tables: list[Table], position: Position
     ) -> Position:
-        """Warn about changes that the log does not report, and return `position` with current identifiers."""
+        """Return `position` with current identifiers, and with the tables that are stale.
+
+        The connection's transaction must have one snapshot, in which `tables` were looked up.
+
+        Raises:
+            ConnectorError: The source cannot follow a change.
+        """
+        if cause := self._table_problem(tables, position):
+            raise _changes_lost(cause)
+        checks.check_topics(tables)
+        checks.check_publishable(connection, tables, self._publication)
         self._warn(checks.limitations(connection, tables, self._publication is None))
         defaults = self._columns(connection, catalog).store(catalog.referenced_first(), position)
-        for table, layout in zip(tables, position.get("layouts", ()), strict=False):
-            self._warn(checks.column_changes(connection, table, layout, defaults.get(table.name, ())))
-        identifiers = self._identifiers(tables)
-        before, now = position.get("memberships", ()), identifiers.get("memberships", ())
-        message = (
-            f"it was added to the publication {self._publication!r} again, or its row filter or column list "
-            "changed. Rows copied earlier are not updated"
-        )
-        self._warn(
-            checks.Limitation("cdc-publication-changed", f"table {table.name}", message, _NEW_SNAPSHOT)
-            for table, old, new in zip(tables, before, now, strict=False)
-            if old != new
-        )
-        return {**position, **identifiers}
+        earlier = dict(enumerate(msgspec.convert(position.get("layouts", []), list[layouts.Layout])))
+        current = [layouts.layout_of(connection, table, earlier.get(at)) for at, table in enumerate(tables)]
+        reviewed = {**position, **self._identifiers(tables, current)}
+        checked_lsn, oldest = position.get("checked", ("", 0))
+        for at, before in earlier.items():
+            table, now = tables[at], current[at]
+            logged = [relation for relation in self._logged if relation.oid == table.root.oid]
+            changes = [
+                *layouts.column_changes(connection, table, before, now, defaults.get(table.name, ())),
+                *layouts.file_changes(connection, table, before, now, oldest),
+                *layouts.logged_changes(before, now, logged),
+            ]
+            if "memberships" in position and position["memberships"][at] != reviewed["memberships"][at]:
+                changes.append(
+                    layouts.Change("it was published again, or its row filter or column list changed", True)
+                )
+            if not before.versions and now.key and self._has_truncation_record(table.relation):
+                changes.append(layouts.Change("not all readers apply its truncation record", True))
+            layouts.check_followed(connection, table, before, now, changes)
+            if changes and now.key:
+                stale, oid = reviewed.get("stale", {}), str(table.root.oid)
+                loses_keys = stale.get(oid, False) or any(change.loses_keys for change in changes)
+                reviewed["stale"] = {**stale, oid: loses_keys}
+        self._logged.clear()
+        if checked_lsn != position["lsn"] or reviewed != position:  # an idle source stores nothing
+            reviewed["checked"] = [position["lsn"], _oldest_transaction(connection)]
+        return reviewed
+
+    def _has_truncation_record(self, relation: Relation) -> bool:
+        """Return whether the topic reports a TRUNCATE as 0.4.0 did."""
+        if self.destination is None:
+            return False
+        rows = self._rows_of(relation)
+        rows.read()
+        return relation.qualified in rows.truncated
 
     def _warn(self, limitations: Iterable[checks.Limitation]) -> None:
         """Log warnings, and keep them for `details`."""
-        for name, subject, message, remedy in limitations:
-            pitfalls.warn(name, f"connector {self._name!r}, {subject}", message, count=0, remedy=remedy)
-            if (text := pitfalls.describe(name, subject, message, remedy)) not in self._warnings:
+        for name, subject, message in limitations:
+            pitfalls.warn(name, f"connector {self._name!r}, {subject}", message, count=0)
+            if (text := pitfalls.describe(name, subject, message)) not in self._warnings:
                 self._warnings.append(text)
 
     # -- the snapshot ----------------------------------------------------------------------------------------
@@ -509,43 +612,111 @@ class PostgresSource(Source):
         self, connection: Any, catalog: Catalog, position: Position
     ) -> Generator[Batch, None, Position]:
         """Yield the rest of the snapshot, and return the position from which to stream the log."""
+        for table in catalog.referenced_first():
+            self._open_topic(table.relation)
         while "snapshot" in position:
             if connection.info.transaction_status.name != "IDLE":
-                pass  # `_begin` has opened the transaction
+                pass  # the transaction of a new snapshot is already open
             elif rewritten(catalog.tables(), position):
-                with closing(ChangeLog(self._arguments())) as log:
-                    lsn, snapshot = log.create_slot(None)
-                    _import_snapshot(connection, snapshot)
-                with _locks_released(connection):
-                    tables = catalog.with_related(rewritten(catalog.tables(), position))
-                records, position = restart_tables(connection, tables, position, lsn)
-                if records:  # an empty batch would mean that the source has no more data
-                    yield records, position
+                position = self._restarted(connection, catalog, position)
             else:
                 connection.execute(_BEGIN)
             with _locks_released(connection):
                 tables = catalog.tables()
-            position = yield from read_snapshot(connection, tables, position)
+            with suppress(OutdatedError):
+                for records, reached in self._swept(connection, catalog, position):
+                    position = dict(reached)
+                    yield records, position
+                position = {**position, "sweep": []}
+                for records, reached in read_snapshot(connection, tables, position):
+                    position = dict(reached)
+                    yield records, position
+                position = finished(position)
             connection.execute("COMMIT")
+        self._columns(connection, catalog).store(catalog.referenced_first(), position)
         return position
+
+    def _restarted(self, connection: Any, catalog: Catalog, position: Position) -> Position:
+        """Open a transaction on a later snapshot, and plan to read the rewritten tables from that."""
+        with closing(ChangeLog(self._arguments())) as log:
+            lsn, snapshot = log.create_slot(None)
+            _import_snapshot(connection, snapshot)
+        with _locks_released(connection):
+            tables = catalog.tables()
+            position = self._reviewed(connection, catalog, tables, position)
+            tables = catalog.with_related(rewritten(tables, position))
+        oids = {str(table.root.oid) for table in tables}
+        if stale := {oid: value for oid, value in position.pop("stale", {}).items() if oid not in oids}:
+            position["stale"] = stale
+        return restart_tables(connection, tables, position, lsn)
+
+    def _swept(self, connection: Any, catalog: Catalog, position: Position) -> Iterator[Batch]:
+        """Yield tombstones for the rows that the position's tables no longer have, referencing tables first."""
+        for table in reversed(catalog.referenced_first()):
+            operations = table.membership.operations if self._publication and table.membership else ["delete"]
+            if (
+                table.root.oid in position.get("sweep", ()) and "delete" in operations
+            ):  # or the user keeps them
+                done = {**position, "sweep": [oid for oid in position["sweep"] if oid != table.root.oid]}
+                keys = read_keys(connection, table)
+                for records in self._deletions(table.relation, keys, None, now_ms_of(connection)):
+                    yield records, position if isinstance(records, Deletions) else done
+                position = done
 
     # -- the log ---------------------------------------------------------------------------------------------
 
-    def _changes(
-        self, connection: Any, catalog: Catalog, log: ChangeLog, position: Position
-    ) -> Iterator[Batch]:
+    def _stream(
+        self, connection: Any, catalog: Catalog, position: Position, end: int | None = None
+    ) -> Generator[Batch, None, Position]:
+        """Yield the log up to the LSN `end` if there is one, and otherwise until a table is stale."""
+        self._wait_for_slot(connection)
+        changes = self._decoder(connection, catalog, position)
+        changes.end_lsn = end
+        now_ms = self._runtime.clock.monotonic_ms
+        check_ms = now_ms() + RECHECK_MS
+        with closing(ChangeLog(self._arguments())) as log:
+            log.start(self._slot, position["lsn"], catalog.publications, connection)
+            while True:
+                _receive(connection, log, changes)
+                if changes.incomplete:
+                    complete(connection, catalog, changes.records, changes.incomplete)
+                records = changes.drain()
+                is_far = changes.committed_to - parse_lsn(position["lsn"]) >= LOG_BYTES_IDLE
+                if records or is_far or "within" in position or changes.truncated:
+                    position = _advanced(position, changes)
+                is_idle = not (records or changes.truncated)
+                self._is_checked = False
+                is_due = self._logged or (is_idle and self._is_ending) or now_ms() >= check_ms
+                if end is None and is_due:
+                    started_ms = now_ms()
+                    position = self._rechecked(connection, catalog, position)
+                    check_ms = now_ms() + max(RECHECK_MS, RECHECK_FACTOR * (now_ms() - started_ms))
+                is_done = "stale" in position if end is None else is_idle or changes.is_finished
+                if records or (is_idle and not is_done):  # an empty batch means that there is no more data
+                    yield records, position
+                    log.confirm(parse_lsn(position["lsn"]))
+                if is_done:
+                    return position
+                while changes.truncated and (transaction := changes.transaction):
+                    relation = changes.truncated.pop(0)
+                    for records in self._deletions(relation, (), transaction.id, transaction.timestamp):
+                        yield records, position
+
+    def _decoder(self, connection: Any, catalog: Catalog, position: Position) -> Changes:
+        """Return a decoder for the log after `position`."""
         from psycopg.adapt import Transformer
 
         columns = self._columns(connection, catalog)
-        known = {table.root.oid: table.relation.columns for table in catalog.referenced_first()}
+        known = {table.root.oid: table.relation for table in catalog.referenced_first()}
 
         def logged_relation(*definition: Any) -> Relation | None:
             if self._excluded and changes.transaction is not None:  # a new column needs its number
                 wait_until_visible(connection, {changes.transaction.id})
             if relation := catalog.logged_relation(*definition):  # the log repeats it after a migration
                 self._open_topic(relation)
-                if known.setdefault(relation.oid, relation.columns) != relation.columns:
-                    known[relation.oid] = relation.columns
+                if known.setdefault(relation.oid, relation) != relation:
+                    known[relation.oid] = relation
+                    self._logged.append(relation)
                     if changes.transaction is not None and not columns.are_visible(relation):
                         wait_until_visible(connection, {changes.transaction.id})
                     columns.store(catalog.referenced_first(), position)
@@ -558,40 +729,37 @@ class PostgresSource(Source):
             int(oid): parse_lsn(table["lsn"]) for oid, table in position.get("reread", {}).items()
         }
         changes.ranks = {table.root.oid: rank for rank, table in enumerate(catalog.referenced_first())}
-        now_ms = self._runtime.clock.monotonic_ms
-        check_ms = now_ms() + RECHECK_MS
-        while True:
-            if (started_ms := now_ms()) >= check_ms:
-                position = self._rechecked(connection, catalog, position)
-                check_ms = now_ms() + max(RECHECK_MS, RECHECK_FACTOR * (now_ms() - started_ms))
-            _receive(connection, log, changes)
-            if changes.incomplete:
-                complete(connection, catalog, changes.records, changes.incomplete)
-            records = changes.drain()
-            is_far = changes.committed_to - parse_lsn(position["lsn"]) >= LOG_BYTES_IDLE
-            if records or is_far or "within" in position:
-                position = _advanced(position, changes)
-            yield records, position
-            log.confirm(parse_lsn(position["lsn"]))
+        changes.truncated = None if self.destination is None else []
+        return changes
 
     def _rechecked(self, connection: Any, catalog: Catalog, position: Position) -> Position:
-        """Repeat the checks of the tables while streaming. Problems are logged, and the log is still read."""
+        """Repeat the checks of the tables while streaming."""
         from psycopg.errors import LockNotAvailable
 
-        try:
-            with connection.transaction():
-                connection.execute("SET LOCAL lock_timeout = '1s'")
-                tables = self._current_tables(connection, catalog)
-                cause = self._table_problem(tables, position)
-                if cause is None:
-                    return self._reviewed(connection, catalog, tables, position)
-            self._warn([checks.Limitation("cdc-changes-lost", cause, "changes are lost", _NEW_SNAPSHOT)])
-        except LockNotAvailable:
-            pass  # the application is altering a table; the next check sees the result
-        except ConfigError as error:
-            message = f"one was dropped or renamed: {error}"
-            self._warn([checks.Limitation("cdc-changes-lost", "captured tables", message, _NEW_SNAPSHOT)])
+        with suppress(
+            LockNotAvailable
+        ):  # the application is altering a table; the next check sees the result
+            position = self._checked(connection, catalog, position, "1s")
+            self._is_checked = True
         return position
+
+
+def _changes_lost(cause: str) -> ConnectorError:
+    return ConnectorError(f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}")
+
+
+def _oldest_transaction(connection: Any) -> int:
+    """Return the ID before which all transactions had ended when the connection's snapshot was taken."""
+    return int(connection.execute(_OLDEST).fetchone()[0])
+
+
+@contextmanager
+def _repeatable_read(connection: Any, lock_timeout: str) -> Iterator[None]:
+    with connection.transaction():
+        connection.execute(
+            f"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '{lock_timeout}'"
+        )
+        yield
 
 
 def _drop_statements(slot: str) -> str:
@@ -620,6 +788,8 @@ def _receive(connection: Any, log: ChangeLog, changes: Changes) -> None:
         message = log.next()
         if message is not None:
             changes.decode(message)
+            if changes.truncated or changes.is_finished:
+                return
             if changes.transaction is None and len(changes.records) >= TRANSACTION_ROWS_MAX:
                 return
         elif changes.transaction is not None:
@@ -644,7 +814,9 @@ def _advanced(position: Position, changes: Changes) -> Position:
     position = {**position, "lsn": format_lsn(changes.committed_to)}
     position.pop("within", None)
     if changes.transaction is not None:
-        position["within"] = [changes.transaction.commit_lsn, changes.transaction.changes]
+        # A truncation is repeated after a crash, until all of its tombstones are stored.
+        stored = changes.transaction.changes - bool(changes.truncated)
+        position["within"] = [changes.transaction.commit_lsn, stored]
     if all(lsn <= changes.committed_to for lsn in changes.start_lsns.values()):
         position.pop("reread", None)
     return position

@@ -118,32 +118,15 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Select times in UTC, or reset the position with `alter_offsets`.",
     ),
     Pitfall(
-        "cdc-no-replica-identity",
-        "A captured table lacks a primary key or a usable replica identity, so its updates and deletes are not "
-        "copied.",
-        "Give the table a primary key and a replica identity, and take a new snapshot.",
-    ),
-    Pitfall(
-        "cdc-blocks-updates",
-        "A publication includes updates of a table without a replica identity, so PostgreSQL rejects them for all "
-        "clients.",
-        "Give the table a replica identity, or remove it from the publication.",
-    ),
-    Pitfall(
-        "cdc-unpublished-operations",
-        "A publication omits some operations, so the copy misses those changes.",
-        "Alter the publication, and take a new snapshot.",
+        "cdc-publication",
+        "Your own publication omits some operations, or includes updates of a table without a replica identity, "
+        "which PostgreSQL then rejects for all clients.",
+        "Unless that is intended, alter the publication or give the table a primary key.",
     ),
     Pitfall(
         "cdc-column-changed",
         "A column was renamed, or added with a default that cannot be applied, so earlier rows lack its values.",
         "Update every row, or take a new snapshot.",
-    ),
-    Pitfall(
-        "cdc-publication-changed",
-        "A table was added to the publication again, or its row filter or column list changed. Earlier rows are not"
-        " updated.",
-        "Take a new snapshot.",
     ),
     Pitfall(
         "cdc-generated-columns",
@@ -152,40 +135,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Define them in the copy.",
     ),
     Pitfall(
-        "cdc-inherited-tables",
-        "The rows of tables that inherit from a captured table are not copied.",
-        "List these tables too.",
-    ),
-    Pitfall(
-        "cdc-partitioned-table",
-        "PostgreSQL does not report rows that are added or removed by attaching, detaching, dropping or truncating "
-        "a partition.",
-        "After such a change, take a new snapshot.",
-    ),
-    Pitfall(
-        "cdc-unlogged-partitions",
-        "Changes to unlogged and foreign partitions are not copied.",
-        "Make them ordinary logged tables, and take a new snapshot.",
-    ),
-    Pitfall(
-        "cdc-partition-identity",
-        "New partitions do not inherit a table's replica identity.",
-        "Set one on each, or PostgreSQL may reject their updates and deletes.",
-    ),
-    Pitfall(
-        "cdc-row-security",
-        "Row-level security may hide rows, or their large values, from the connector.",
-        "Give the connector's role `BYPASSRLS`.",
-    ),
-    Pitfall(
         "cdc-synchronous-standby",
         "The connector counts as a synchronous standby, so the application's commits may wait for it.",
         "List the standbys by name instead of `*`.",
-    ),
-    Pitfall(
-        "cdc-changes-lost",
-        "A captured table was dropped, renamed, replaced or unpublished while the connector was running.",
-        "Take a new snapshot.",
     ),
     Pitfall(
         "sequence-not-advanced",

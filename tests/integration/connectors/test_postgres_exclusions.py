@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from streamlog import connectors, pitfalls
+from streamlog import connectors
 from streamlog.client.services.flow_registry import latest_values
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster, values
@@ -82,7 +82,6 @@ def test_column_stays_excluded_in_changes_and_new_snapshots(cluster, people, mig
             until(lambda: last_row(cluster)["n"] == 100)
     copy(cluster, people.url, "t", exclude="password")
     assert list(last_row(cluster)) == columns.split() and last_row(cluster)["n"] == 100
-    assert not [message for message in pitfalls.take() if "renamed from 'password'" in message]
     cluster.connectors.reset("from-t", url=people.url)
     assert copy(cluster, people.url, "t", exclude="password")
     assert list(last_row(cluster)) == columns.split()

@@ -62,32 +62,6 @@ def test_added_table_is_copied_once_despite_interruptions(tables: Tables, monkey
     assert [*written[:3], written[-1]] == [b'{"id":1}', b'{"id":2}', b'{"__table":"b","id":1}', b'{"id":3}']
 
 
-@pytest.mark.parametrize("is_partitioned", [False, True])
-@pytest.mark.parametrize(
-    ("change", "advice"),
-    [
-        ("ADD b INT DEFAULT 7", 'UPDATE t SET "b" = "b"'),
-        ("ADD b INT DEFAULT 7; ALTER TABLE t ALTER b DROP DEFAULT", "added with a default"),
-        ("ADD b FLOAT DEFAULT random()", "added with a default"),
-        ("RENAME a TO b", "renamed from 'a'"),
-        ("ADD b INT", None),
-        ("ADD b INT; ALTER TABLE t ALTER b SET DEFAULT 7", None),
-        ("DROP a, ADD b INT", None),
-    ],
-)
-def test_column_values_outside_the_log_are_reported(tables: Tables, change, advice, is_partitioned) -> None:
-    parts = "PARTITION BY RANGE (id); CREATE TABLE p PARTITION OF t DEFAULT" if is_partitioned else ""
-    tables.run(f"CREATE TABLE t (id INT PRIMARY KEY, a TEXT) {parts}; INSERT INTO t VALUES (1, 'x')")
-    position = catch_up(connectors.postgres(tables.url, "t"), None)[1]
-    tables.run(f"ALTER TABLE t {change}")
-    for expected in ([True] if advice else [], []):
-        source = connectors.postgres(tables.url, "t")
-        position = catch_up(source, position)[1]
-        warnings = [text for text in source.details().get("warnings", ()) if "cdc-column-changed" in text]
-        assert [advice in text for text in warnings] == expected
-    source.release(position)
-
-
 def test_slot_is_reported_and_can_be_dropped(tables: Tables, caplog) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)")
     _, position = catch_up(connectors.postgres(f"{tables.url}?password={PASSWORD}", "t"), None)

@@ -1,4 +1,4 @@
-"""Existing publications, row-level security, and warnings about changes that PostgreSQL does not report."""
+"""Existing publications, row-level security, and tables that the log reports only in part."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from streamlog import connectors
+from streamlog import connectors, pitfalls
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.integration.connectors.postgres_database import (
@@ -41,7 +41,7 @@ def test_other_tables_of_the_publication_are_ignored(cluster, tables: Tables, ca
         "TRUNCATE other.t, t",
     )
     records = copy(cluster, tables.url, "t", publication="p")
-    assert summary(records) == [("c", b'{"id":2}', b'{"id":2}'), ("t", b"{}", None)]
+    assert summary(records) == [("c", b'{"id":2}', b'{"id":2}'), ("d", b'{"id":2}', None)]
     assert not caplog.records
 
 
@@ -84,7 +84,10 @@ def test_large_values_are_read_only_from_published_rows(cluster, tables: Tables)
         "ALTER PUBLICATION p SET TABLE t WHERE (id > 100)",
         "UPDATE t SET big = repeat('secret', 9000)",
     )
-    assert summary(copy(cluster, tables.url, "t", publication="p")) == [("u", b'{"id":1}', b'{"id":1,"n":1}')]
+    assert summary(copy(cluster, tables.url, "t", publication="p")) == [
+        ("u", b'{"id":1}', b'{"id":1,"n":1}'),
+        ("d", b'{"id":1}', None),
+    ]
 
 
 def test_large_value_is_kept_if_only_the_partitioned_table_has_full_identity(cluster, tables: Tables) -> None:
@@ -96,7 +99,7 @@ def test_large_value_is_kept_if_only_the_partitioned_table_has_full_identity(clu
     assert replayed(copy(cluster, tables.url, "t"), "t") == [(2, 0, "a" * 9000)]
 
 
-def test_column_list_without_the_key_gives_records_without_keys(cluster, tables: Tables, caplog) -> None:
+def test_column_list_without_the_key_gives_records_without_keys(cluster, tables: Tables) -> None:
     tables.require_version(15)
     tables.run(
         "CREATE TABLE t (a INT, b INT, PRIMARY KEY (a, b)); INSERT INTO t VALUES (1, 1)",
@@ -106,7 +109,6 @@ def test_column_list_without_the_key_gives_records_without_keys(cluster, tables:
     tables.run("INSERT INTO t VALUES (1, 2)")
     records += copy(cluster, tables.url, "t", publication="p")
     assert summary(records) == [("r", None, b'{"a":1}'), ("c", None, b'{"a":1}')]
-    assert "its key includes b" in caplog.text
 
 
 def test_publication_without_all_operations_is_reported(cluster, tables: Tables, caplog) -> None:
@@ -118,14 +120,15 @@ def test_publication_without_all_operations_is_reported(cluster, tables: Tables,
     assert "'p' does not publish DELETE, TRUNCATE" in caplog.text
 
 
-def test_table_that_left_the_publication_for_a_while_is_reported(cluster, tables: Tables, caplog) -> None:
-    tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE PUBLICATION p FOR TABLE t")
-    copy(cluster, tables.url, "t", publication="p")
-    tables.run(
-        "ALTER PUBLICATION p DROP TABLE t", "INSERT INTO t VALUES (1)", "ALTER PUBLICATION p ADD TABLE t"
-    )
-    copy(cluster, tables.url, "t", publication="p")
-    assert "table t: it was added to the publication 'p' again" in caplog.text
+def test_publication_that_blocks_updates_is_reported_once_and_shown_in_the_details(
+    tables: Tables, caplog
+) -> None:
+    tables.run("CREATE TABLE t (id INT)", "CREATE PUBLICATION p FOR TABLE t")
+    source = connectors.postgres(tables.url, "t", publication="p")
+    catch_up(source, catch_up(source, None)[1])
+    [text] = source.details()["warnings"]
+    assert "reject its updates and deletes, because it has no primary key" in text
+    assert caplog.messages == [f"connector 'streamlog', {text}"]
 
 
 def test_publication_must_report_partitions_under_their_root(cluster, tables: Tables) -> None:
@@ -139,15 +142,10 @@ def test_publication_must_report_partitions_under_their_root(cluster, tables: Ta
     [
         ("SELECT 1", False),
         ("CREATE POLICY own ON t USING (id = 1)", False),
-        ("CREATE POLICY every ON t TO tester USING (true)", False),
-        (
-            "CREATE POLICY every ON t USING (true); CREATE POLICY own ON t AS RESTRICTIVE USING (id = 1)",
-            False,
-        ),
         ("ALTER TABLE t OWNER TO {}; ALTER TABLE t FORCE ROW LEVEL SECURITY", False),
         ("ALTER TABLE t OWNER TO {}", True),
         ("ALTER ROLE {} BYPASSRLS", True),
-        ("CREATE POLICY every ON t FOR SELECT TO {} USING (true)", True),
+        ("CREATE POLICY every ON t FOR SELECT TO {} USING (true)", False),
     ],
 )
 def test_row_level_security_never_hides_rows(cluster, tables: Tables, statement, is_complete) -> None:
@@ -160,19 +158,24 @@ def test_row_level_security_never_hides_rows(cluster, tables: Tables, statement,
     if is_complete:
         assert len(copy(cluster, url, "t", publication="p")) == 2
         return
-    with pytest.raises(ConnectorError, match=r"row-level security may hide rows of t.*BYPASSRLS"):
+    with pytest.raises(ConnectorError, match=r"row-level security policy for table .t.*BYPASSRLS"):
         copy(cluster, url, "t", publication="p")
     assert tables.replication_objects() == [("p",)]
 
 
-def test_inheriting_tables_are_named_unless_they_are_captured(cluster, tables: Tables, caplog) -> None:
+def test_inheriting_tables_must_be_listed_or_unpublished(cluster, tables: Tables) -> None:
     tables.run(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT, big TEXT); ALTER TABLE t ALTER big SET STORAGE EXTERNAL",
         "CREATE TABLE child (PRIMARY KEY (id)) INHERITS (t); CREATE TABLE grandchild () INHERITS (child)",
         "INSERT INTO t VALUES (1, 0, repeat('a', 9000)); INSERT INTO child VALUES (1, 0, 'b')",
     )
+    tables.run("CREATE PUBLICATION family FOR TABLE t; CREATE PUBLICATION parent FOR TABLE ONLY t")
+    for publication in (None, "family"):
+        with pytest.raises(ConnectorError, match="'t' includes the rows of grandchild, "):
+            copy(cluster, tables.url, ["t", "child"], publication=publication)
+    assert len(copy(cluster, tables.url, "t", to="parent", publication="parent")) == 1
+    tables.run("DROP TABLE grandchild")
     records = copy(cluster, tables.url, ["t", "child"])
-    assert "rows of grandchild are not copied with t," in caplog.text
     tables.run("UPDATE t SET n = 1")
     records += copy(cluster, tables.url, ["t", "child"])
     assert replayed(records, "t") == [(1, 1, "a" * 9000)]
@@ -185,19 +188,11 @@ def test_generated_column_is_copied_or_named(cluster, tables: Tables, caplog) ->
         "INSERT INTO t VALUES (1)",
     )
     records = copy(cluster, tables.url, "t")
+    notices = pitfalls.take()
     tables.run("INSERT INTO t VALUES (2)")
     rows = [json.loads(one.value) for one in records + copy(cluster, tables.url, "t")]
     if tables.connection.info.server_version >= 180_000:
         assert rows == [{"id": 1, "twice": 2}, {"id": 2, "twice": 4}] and not caplog.records
     else:
-        assert rows == [{"id": 1}, {"id": 2}] and "omit the generated columns twice" in caplog.text
-
-
-def test_partition_limits_are_logged_once_and_shown_in_the_details(tables: Tables, caplog) -> None:
-    tables.run(*PARTITIONED, "CREATE UNLOGGED TABLE scratch PARTITION OF t FOR VALUES FROM (0) TO (10)")
-    source = connectors.postgres(tables.url, "t")
-    catch_up(source, catch_up(source, None)[1])
-    first, second = source.details()["warnings"]
-    assert "attaching, detaching, dropping or truncating a partition" in first
-    assert "unlogged or foreign partitions scratch" in second
-    assert caplog.messages == [f"connector 'streamlog', {text}" for text in (first, second)]
+        assert rows == [{"id": 1}, {"id": 2}] and "omit the generated columns twice" in notices[0]
+        assert pitfalls.take() == []

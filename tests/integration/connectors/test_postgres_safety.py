@@ -10,7 +10,6 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from streamlog.connectors.databases import postgres_source
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.postgres import Server, served, servers
@@ -63,12 +62,15 @@ def own_server() -> Iterator[Server]:
         ),
     ],
 )
-def test_table_without_usable_identity_is_append_only(cluster, tables: Tables, caplog, definition, reason):
+def test_table_without_usable_identity_is_append_only(cluster, tables: Tables, definition, reason):
+    tables.require_version(15)
     tables.run(definition, "INSERT INTO t VALUES (1, 0)")
     assert len(copy(cluster, tables.url, "t")) == 1
-    assert "cannot follow updates and deletes" in caplog.text and reason in caplog.text
-    tables.run("UPDATE t SET n = 1", "DELETE FROM t", "INSERT INTO t VALUES (2, 0)")
-    assert [value for _, _, value in summary(copy(cluster, tables.url, "t"))] == [b'{"id":2,"n":0}']
+    tables.run("INSERT INTO t VALUES (2, 5)")
+    assert [value for _, _, value in summary(copy(cluster, tables.url, "t"))] == [b'{"id":2,"n":5}']
+    tables.run("UPDATE t SET n = n + 1", "SELECT pg_stat_force_next_flush()")
+    with pytest.raises(ConnectorError, match=f"has had updates or deletes.*{reason}"):
+        copy(cluster, tables.url, "t")
 
 
 def test_generated_column_in_the_identity_does_not_block_updates(cluster, tables: Tables) -> None:
@@ -107,41 +109,19 @@ def test_deferrable_key_with_full_identity_survives_key_swaps(cluster, tables: T
 
 
 @pytest.mark.parametrize("has_second_publication", [True, False])
-def test_dropped_primary_key_is_unpublished_at_start(tables: Tables, caplog, has_second_publication) -> None:
+def test_dropped_primary_key_is_unpublished_at_start(tables: Tables, has_second_publication) -> None:
     tables.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     source = connectors.postgres(tables.url, "t")
     _, position = catch_up(source, None)
     if not has_second_publication:  # as earlier releases left it
         tables.run("DROP PUBLICATION streamlog_new_rows")
     tables.run("DELETE FROM t", "ALTER TABLE t DROP CONSTRAINT t_pkey", "INSERT INTO t VALUES (2)")
-    records, position = catch_up(source, position)
-    assert summary(records) == [("d", b'{"id":1}', None), ("c", None, b'{"id":2}')]
-    assert "cannot follow updates and deletes" in caplog.text
-    tables.run("UPDATE t SET id = 3", "INSERT INTO t VALUES (4)")
-    records, position = catch_up(source, position)
-    assert summary(records) == [("c", None, b'{"id":4}')]
+    with pytest.raises(ConnectorError, match="lost its primary key"):
+        catch_up(source, position)
+    tables.run("UPDATE t SET id = 3")
     tables.run("ALTER TABLE t ADD PRIMARY KEY (id)")
     with pytest.raises(ConnectorError, match=r"only its inserts were published. Changes are lost"):
         catch_up(source, position)
-
-
-def test_tables_are_checked_again_while_streaming(tables: Tables, caplog, monkeypatch) -> None:
-    monkeypatch.setattr(postgres_source, "RECHECK_MS", 0)
-    monkeypatch.setattr(postgres_source, "RECHECK_FACTOR", 0)
-    tables.run("CREATE TABLE a (id INT PRIMARY KEY)", "CREATE TABLE b (id INT PRIMARY KEY)")
-    with closing(connectors.postgres(tables.url, ["a", "b"], topic_per_table=True)(None)) as batches:
-
-        def has_logged(message: str) -> bool:
-            next(batches)
-            return message in caplog.text
-
-        next(batches)
-        tables.run("ALTER TABLE a DROP CONSTRAINT a_pkey")
-        waiting.until(lambda: has_logged("a copy of a receives new rows"))
-        tables.run("DELETE FROM a", "DROP TABLE b")
-        waiting.until(lambda: has_logged("dropped or renamed: there is no table 'b'"))
-        tables.run("CREATE TABLE b (id INT PRIMARY KEY)")
-        waiting.until(lambda: has_logged("does not have b"))
 
 
 @pytest.mark.parametrize(
@@ -149,6 +129,7 @@ def test_tables_are_checked_again_while_streaming(tables: Tables, caplog, monkey
     [
         (["good", "absent"], {}, "there is no table 'absent'"),
         (["good", "scratch"], {}, "'scratch' is unlogged"),
+        (["mixed"], {}, "unlogged or foreign partitions draft"),
         (["t", "part"], {}, "'part' is a partition of 't'"),
         (["good", "a b"], {}, "'a b' has no primary key"),
         (["a b", "a_b"], {"topic_per_table": True}, "would both be written to the topic 't.a_b'"),
@@ -159,6 +140,7 @@ def test_rejected_tables_leave_nothing_behind(cluster, tables: Tables, names, op
     tables.run(
         "CREATE TABLE good (id INT PRIMARY KEY)",
         "CREATE UNLOGGED TABLE scratch (id INT PRIMARY KEY)",
+        "CREATE TABLE mixed (id INT) PARTITION BY RANGE (id); CREATE UNLOGGED TABLE draft PARTITION OF mixed DEFAULT",
         'CREATE TABLE "a b" (id INT); CREATE TABLE a_b (id INT)',
         PARTITIONED.format("id INT PRIMARY KEY"),
     )

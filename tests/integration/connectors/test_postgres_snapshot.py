@@ -58,7 +58,11 @@ def change_all(tables: Tables, step: int) -> None:
 def assert_copied_once(tables: Tables, records: list) -> None:
     for name in NAMES:
         assert replayed(records, name) == tables.run(f"SELECT * FROM {name} ORDER BY id")
-    changes = [change for change in summary(records) if change[0] in "cu"]
+    changes = [
+        change
+        for change in summary([one for one in records if "__txId" in dict(one.headers)])
+        if change[0] in "cu"
+    ]
     assert len(changes) == len(set(changes))
 
 
@@ -80,7 +84,17 @@ def test_only_a_rewritten_table_that_is_begun_is_read_again(tables: Tables, sour
     truncated = [key for operation, key, _ in summary(records + rest) if operation == "t"]
     is_truncated = name == "b" or (name == "a" and "TRUNCATE" in rewrite)
     assert truncated == [b'{"__table":"%s"}' % name.encode()] * is_truncated
-    assert position.keys() == {"database", "slot", "url", "tables", "oids", "layouts", "lsn"}
+    assert position.keys() == {
+        "database",
+        "slot",
+        "url",
+        "tables",
+        "oids",
+        "layouts",
+        "memberships",
+        "checked",
+        "lsn",
+    }
 
 
 @pytest.mark.parametrize("rewrite", REWRITES)
@@ -145,7 +159,7 @@ def test_tables_related_to_a_rewritten_one_are_read_again(tables: Tables, source
     rest, _ = catch_up(source, position)
     assert [(dict(one.headers)["__op"], dict(one.headers)["__table"]) for one in rest] == [
         *[(b"t", b"c"), (b"t", b"a")],
-        *[(b"r", b"a")] * 25,
-        *[(b"r", b"c")] * 25,
+        *[(b"u", b"a")] * 25,
+        *[(b"u", b"c")] * 25,
     ]
     assert_copied_once(tables, records + rest)
