@@ -520,14 +520,11 @@ def test_aliases_methods_and_computed_fields(cluster):
 
 
 @cells(kind={name: KINDS[name] for name in ("attrs", "generic")})
-def test_untyped_decimal_warns_only_in_a_database(cluster, warned, kind):
+def test_untyped_decimal_is_a_decimal(cluster, kind):
     cls = kind({"x": Decimal})
     topic = declare(cluster, cls)
     topic.write(cls(x=Decimal("9.50")))
-    assert (cluster.sql("SELECT x FROM items")[0].x, warned.take()) == ("9.50", [])
-    assert exported(cluster, topic, "x") == [("9.50",)]
-    [message] = warned.take()
-    assert "'x'" in message and "[numbers-ordered-as-text]" in message
+    assert cluster.sql("SELECT x FROM items")[0].x == Decimal("9.50")
     assert exported(cluster, topic, "CAST(x AS DECIMAL(18, 2))") == [(9.5,)]
 
 

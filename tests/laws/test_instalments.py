@@ -14,8 +14,6 @@ from tests.laws.instalments import COLUMNS, CUTS, READERS, STRETCHES, check_inst
 ABOUT_TYPES = (
     "[file-misread]",
     "[column-became-text]",
-    "[dates-compared-as-text]",
-    "[numbers-ordered-as-text]",
 )
 
 

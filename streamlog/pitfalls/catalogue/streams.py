@@ -51,16 +51,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Call `rekey(...)` before `process`, so that the records have the key under which they are stored.",
     ),
     Pitfall(
-        "numbers-ordered-as-text",
-        'Numbers that are stored as strings, as JSON stores a `Decimal`, are ordered as text: "9.50" after "100.00".',
-        'Convert them, as in `lambda row: Decimal(row["price"])`, or in SQL `CAST(price AS DECIMAL(18, 2))`.',
-    ),
-    Pitfall(
-        "dates-compared-as-text",
-        'Strings of dates that are not ISO 8601 are sorted and compared as text: "12/01/2025" after "01/25/2026".',
-        "Convert the dates with `datetime.strptime`, or in SQL with a call such as `PARSE_DATE(day, 'MM/dd/yyyy')`.",
-    ),
-    Pitfall(
         "upstream-query-stalled",
         "The windows or lookups of a query wait for another query that writes its input and no longer advances.",
         "Run that query and those that it reads from, give it newer records, or TERMINATE it.",

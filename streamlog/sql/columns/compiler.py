@@ -54,6 +54,7 @@ from streamlog.sql.functions.operators import (
     like,
     map_of,
     opposite,
+    ordered_strings,
 )
 from streamlog.sql.functions.registry import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
 from streamlog.sql.functions.timestamps import Months
@@ -297,6 +298,8 @@ class Compiler:
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
             if is_ordered and self.coercion.may_mix_dates(nodes, both):
+                if left.type == right.type and left.is_sure and right.is_sure:
+                    call = f"{self.value(ordered_strings(sign))}({{}}, {{}})".format
                 return self._made(both, call, BOOLEAN, makes_null=True)
             if sign in ("=", "<>") and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"

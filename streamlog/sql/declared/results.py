@@ -5,10 +5,12 @@ Within a query, a UUID or a duration is a string and a time is naive. They are c
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from types import GenericAlias
+from functools import cache
+from types import GenericAlias, NoneType
 from typing import Any, Final
 from uuid import UUID
 
@@ -19,6 +21,7 @@ from streamlog.sql.declared.traits import PLAIN, Traits
 from streamlog.sql.functions.comparable_forms import seconds_of, standard_uuid
 from streamlog.sql.functions.zone_marks import with_zones, without_marks
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.streams.for_sql.rows import types_in
 
 _CLASSES: Final[dict[str, Any]] = {
     kinds.UUID: UUID, kinds.DURATION: timedelta, kinds.DECIMAL: Decimal,
@@ -32,18 +35,25 @@ def with_declared_types(names: Sequence[str], columns: Sequence[Column], row: Tr
 
 
 def _column(column: Column, traits: Traits) -> Column:
-    if not traits or traits.kind not in _CLASSES or traits.stays_text:
-        is_nested = traits and not traits.kind
+    kind = traits.kind
+    if kind not in _CLASSES or traits.stays_text:
+        is_nested = traits.element is not None or traits.fields
         return [_nested(value, traits) for value in column] if is_nested else without_marks(column)
-    if traits.kind in kinds.TIMES:
+    types = types_in(column)
+    if kind in kinds.TIMES:
         column = with_zones(column)
-    if str not in set(map(type, column)):
+    if str not in types:
         return column
-    try:
-        converted: Column = msgspec.convert(column, GenericAlias(list, _CLASSES[traits.kind] | None))
-    except msgspec.ValidationError:
-        return [_parsed(value, traits.kind) if type(value) is str else value for value in column]
-    return converted
+    if types <= {str, NoneType}:
+        with suppress(msgspec.ValidationError, UnicodeError):
+            return _decoder(kind)(msgspec.json.encode(column))
+    return [_parsed(value, kind) if type(value) is str else value for value in column]
+
+
+@cache
+def _decoder(kind: str) -> Callable[[bytes], Column]:
+    """Return the decoder of a JSON array, which is the fastest way to parse many strings."""
+    return msgspec.json.Decoder(GenericAlias(list, _CLASSES[kind] | None)).decode
 
 
 def _parsed(text: str, kind: str) -> SqlValue:

@@ -7,6 +7,7 @@ stores those of the results that it reads, because its state depends on them.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -26,7 +27,7 @@ TIMES: Final = ("timestamp", "time", "date")
 """The kinds that only the result of a SELECT needs, to return a time with its zone."""
 
 
-class Traits(msgspec.Struct, frozen=True, omit_defaults=True):
+class Traits(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     """The traits of a row, a column or a part of one. This struct is stored as JSON."""
 
     kind: str = ""
@@ -39,7 +40,7 @@ class Traits(msgspec.Struct, frozen=True, omit_defaults=True):
     def __bool__(self) -> bool:
         return bool(self.kind or self.element or any(self.fields.values()))
 
-    @property
+    @cached_property
     def has_times(self) -> bool:
         """Whether any part is a declared time."""
         parts = (self.element, *self.fields.values())

@@ -27,6 +27,7 @@ from streamlog.values.times import time_of
 _NUMBERS: Final = (int, float, Decimal)
 _EXACT_NUMBERS: Final = frozenset({int, Decimal})
 _is_iso_date: Final = re.compile(r"\d{4}-\d\d-\d\d").match
+_ORDERS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _SPANS: Final = (timedelta, Months)
 _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
     operator.add: EXACT.add,
@@ -91,6 +92,17 @@ def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValu
             check_date_format(value)
         reject_value("a comparison", value, f"cannot be compared with {other!r:.60}")
         return None
+
+    return operate
+
+
+def ordered_strings(sign: str) -> Callable[[SqlValue, SqlValue], bool | None]:
+    """Return an operator such as `<` for two strings. Two ISO dates, or two strings without a hyphen, need no check."""
+    compare, checked = _ORDERS[sign], OPERATORS[sign]
+
+    def operate(left: str, right: str) -> Any:
+        is_alike = ("-" not in left and "-" not in right) or left[4:5] == right[4:5]
+        return compare(left, right) if is_alike else checked(left, right)
 
     return operate
 
@@ -264,10 +276,7 @@ def _join(left: SqlValue, right: SqlValue) -> SqlValue:
 OPERATORS: Final[dict[str, Callable[[SqlValue, SqlValue], SqlValue]]] = {
     "=": _comparing(_equal),
     "<>": _comparing(lambda left, right: not _equal(left, right)),
-    "<": _ordering(operator.lt),
-    "<=": _ordering(operator.le),
-    ">": _ordering(operator.gt),
-    ">=": _ordering(operator.ge),
+    **{sign: _ordering(compare) for sign, compare in _ORDERS.items()},
     "+": _sum,
     "-": _difference,
     "*": _product,

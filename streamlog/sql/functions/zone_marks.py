@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime, time, timezone
+from operator import attrgetter
+from types import NoneType
 from typing import Final
 
 import msgspec
@@ -85,9 +87,10 @@ def with_offsets(column: Column) -> Column:
 
 def _are_all_marked(column: Column) -> bool:
     """Return whether a column has only marked timestamps and NULLs."""
-    return all(
-        type(value) is datetime and value.fold and not value.tzinfo for value in column if value is not None
-    )
+    if not set(map(type, column)) <= {datetime, NoneType}:
+        return False
+    present = list(filter(None, column))
+    return all(map(attrgetter("fold"), present)) and not any(map(attrgetter("tzinfo"), present))
 
 
 def _replaced(value: SqlValue, convert: Callable[[datetime | time], SqlValue]) -> SqlValue:

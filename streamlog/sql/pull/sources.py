@@ -43,7 +43,7 @@ from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
-from streamlog.sql.functions.zone_marks import marking_zones
+from streamlog.sql.functions.zone_marks import is_marking, marking_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
@@ -87,8 +87,11 @@ def declared_answer(question: PullQuery, traits: Traits) -> ColumnarResult:
     """Execute a statement's outermost query, and give its columns the types that they were declared with."""
     if not traits:
         return question.answer()
-    with marking_zones(traits.has_times):
+    token = is_marking.set(traits.has_times)  # `marking_zones` would slow down a lookup by key.
+    try:
         result = question.answer()
+    finally:
+        is_marking.reset(token)
     result.columns = with_declared_types(result.names, result.columns, traits)
     return result
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal
 from itertools import chain
+from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.topology import Node
 
-_PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
+_PLAIN: Final = frozenset({NoneType, bool, int, float, str, bytes})
 _DECIMAL: Final = TypeShape("decimal")
 _FIELDS_MAX: Final = 200
 """Dicts with more names than this are maps, whose names are data and must not fill the description."""
@@ -72,10 +73,10 @@ def _shape_of(values: list[Any], levels: int) -> TypeShape | None:
     kinds = types_in(values)
     if kinds <= _PLAIN or not levels:
         return None
-    kinds = kinds - {type(None)}
+    present = [value for value in values if value is not None] if NoneType in kinds else values
+    kinds = kinds - {NoneType}
     if kinds <= {Decimal, int, float} or kinds == {timedelta}:
         return _DECIMAL if Decimal in kinds else TypeShape("duration")
-    present = [value for value in values if value is not None] if None in values else values
     if kinds <= {list, tuple}:
         element = _shape_of(list(chain.from_iterable(present)), levels - 1)
         return element and TypeShape("array", element)
@@ -84,12 +85,19 @@ def _shape_of(values: list[Any], levels: int) -> TypeShape | None:
             return None
         present = msgspec.to_builtins(present, builtin_types=(Decimal, timedelta), enc_hook=encode_hook)
         return _shape_of(present, levels - 1)
-    if types_in(list(chain.from_iterable(map(dict.values, present)))) <= _PLAIN:
+    cells = list(chain.from_iterable(map(dict.values, present)))
+    if types_in(cells) <= _PLAIN:
         return None
-    names = [name for name in dict.fromkeys(chain.from_iterable(present)) if type(name) is str]
-    if len(names) > _FIELDS_MAX:
-        return None
-    shapes = {name: _shape_of([row.get(name) for row in present], levels - 1) for name in names}
+    names = list(present[0])
+    columns: dict[Any, list[Any]]
+    if list(chain.from_iterable(present)) == names * len(
+        present
+    ):  # All dicts have the same fields in one order.
+        columns = {name: cells[at :: len(names)] for at, name in enumerate(names)}
+    else:
+        names = list(dict.fromkeys(chain.from_iterable(present)))
+        columns = {name: [row.get(name) for row in present] for name in names if len(names) <= _FIELDS_MAX}
+    shapes = {name: _shape_of(column, levels - 1) for name, column in columns.items() if type(name) is str}
     fields = tuple(Field(name, shape) for name, shape in shapes.items() if shape)
     return TypeShape("record", fields=fields) if fields else None
 

@@ -116,6 +116,12 @@ class RecordLocations:
     def __iter__(self) -> Iterator[tuple[Columns, int]]:
         return zip(cycle(self._columns), self._indexes)
 
+    def values(self, topic: str | None = None) -> list[bytes | None]:
+        """Return the value of each record. If a topic is given, that of a record from another topic is None."""
+        if len(self._columns) == 1 and (only := self._columns[0]).values and topic in (None, only.topic):
+            return list(map(only.values.__getitem__, self._indexes))
+        return [part.values[at] if part.values and topic in (None, part.topic) else None for part, at in self]
+
     def positions(self) -> Columns:
         """Return the offsets and headers of the records, with the topic and partition of the first one."""
         first = self._columns[0]

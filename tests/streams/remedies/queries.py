@@ -509,3 +509,18 @@ def join_with_the_table_of_an_application(shop):
     shop.messages += [warning.message for warning in shop.sql(f"CREATE {SALES}; {create}").warnings]
     shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
     check_stream(shop, shop.remaining)
+
+
+@follows("To treat such values as NULL, use TRY_CAST")
+def failed_cast(shop):
+    shop.sql(f"CREATE {SALES}")
+    shop.error(shop.sql, "SELECT CAST(id AS INT) FROM sales")
+    assert [row[0] for row in shop.sql("SELECT TRY_CAST(id AS INT) FROM sales")] == [None] * len(shop.sales)
+
+
+@follows("To omit such records, create a stream without `timestamp`")
+def record_without_a_time(shop):
+    send(shop.cluster, "timed", [("a", {"at": START}), ("b", {"at": None})])
+    shop.error(shop.sql, "CREATE STREAM timed WITH (timestamp='at'); SELECT rowtime FROM timed")
+    shop.sql("CREATE STREAM untimed WITH (kafka_topic='timed')")
+    assert list(shop.sql("SELECT at FROM untimed WHERE at IS NOT NULL")) == [(START,)]

@@ -70,7 +70,8 @@ def serialized(
 def with_tombstones(batch: Batch) -> list[Any]:
     """Replace the rows whose records have no value with None."""
     return [
-        None if data is None else row for row, data in zip(batch.records, _read_values(batch), strict=True)
+        None if data is None else row
+        for row, data in zip(batch.records, batch.read_from.values(), strict=True)
     ]
 
 
@@ -80,7 +81,7 @@ def copied(results: StreamExpression, target: Declaration) -> Callable[[Batch], 
 
     @read_only
     def copy_values(batch: Batch) -> list[Any]:
-        rows, values = batch.records, _read_values(batch)
+        rows, values = batch.records, batch.read_from.values()
         if registered is None:
             encoded = results.compute(rows)
             if encoded == values:
@@ -99,10 +100,6 @@ def copied(results: StreamExpression, target: Declaration) -> Callable[[Batch], 
         ]
 
     return copy_values
-
-
-def _read_values(batch: Batch) -> list[Any]:
-    return [columns.values and columns.values[index] for columns, index in batch.read_from]
 
 
 def _is_same_json(old: bytes | None, new: bytes | None) -> bool:
@@ -155,11 +152,7 @@ def _with_later_fields(results: AnyStream, later: LaterFields, columns: Sequence
 
     @read_only
     def add_later_fields(batch: Batch) -> list[Any]:
-        records = [
-            part.values[at] if part.values and part.topic == later.topic else None
-            for part, at in batch.read_from
-        ]
-        return merge(records, batch.records)
+        return merge(batch.read_from.values(later.topic), batch.records)
 
     return batches(results, add_later_fields, "bytes", is_by_row=True)
 
