@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 
 from streamlog.errors import SqlError
-from tests.sql.typed_records import memory_cluster
+from tests.sql.typed_records import memory_cluster, store_old_entry
 
 KSQLDB = "WITH (kafka_topic='items', value_format='JSON')"
 
@@ -220,3 +220,27 @@ def test_undeclared_number_keeps_its_fraction(cluster, other, quotient, expected
     cluster.sql(f"CREATE STREAM after AS {query}")
     for text in query, "SELECT v FROM before", "SELECT v FROM after":
         assert list(cluster.sql(text)) == [(expected,)], text
+
+
+def test_query_of_an_earlier_release_keeps_null_and_integer_division(cluster):
+    send(cluster, 10, "12 kg")
+    query = "SELECT CAST(x AS INT) AS n, x / 4 AS quarter FROM items"
+    store_old_entry(cluster, "result", "CREATE STREAM result (n INT, quarter ANY)", query, semantics=11)
+    assert list(cluster.sql("SELECT * FROM result")) == [(10, 2), (None, None)]
+    assert not letters(cluster)
+
+
+def test_view_omits_a_group_whose_result_fails(cluster):
+    send(cluster, b'{"g":"1"}', b'{"g":"a"}')
+    cluster.sql("CREATE TABLE result AS SELECT g, CAST(MAX(g) AS INT) AS n FROM items GROUP BY g")
+    assert list(cluster.sql("SELECT * FROM result")) == [("1", 1)]
+
+
+def test_invalid_time_of_a_window_is_not_omitted(cluster):
+    source = "TABLE(TUMBLE(TABLE items, DESCRIPTOR(x), INTERVAL 1 DAY)) GROUP BY window_start, window_end"
+    send(cluster, "2026-01-05", None, "soon")
+    query = f"SELECT window_start, COUNT(*) AS n FROM {source}"
+    with pytest.raises(SqlError, match="'soon' at offset 2"):
+        cluster.sql(query)
+    cluster.sql(f"CREATE TABLE result AS {query}")
+    assert list(cluster.sql("SELECT n FROM result")) == [(1,)] and len(letters(cluster)) == 1

@@ -34,10 +34,11 @@ def check_time(text: str, time: syntax.Expression, rows: ExpressionEvaluator) ->
         raise error_at(text, time.at, time.width, message)
 
 
-def window_times(column: Column) -> list[Any]:
-    """Convert the times of windows to milliseconds. A NULL stays None, and any other invalid time is rejected."""
+def window_times(time: syntax.Expression, column: Column) -> list[Any]:
+    """Convert the values of `time` to milliseconds. A NULL stays None, and any other invalid time is rejected."""
     times = milliseconds(column)
-    check_unit(column, times)
+    if not (isinstance(time, syntax.Name) and time.name.lower() == "rowtime"):
+        check_unit(column, times)
     for value, time_ms in zip(column, times, strict=True) if has_none(times) else ():
         if time_ms is None and value is not None:
             reject_value("the time of a window", value, "is not a time from 1970 to 9999")
@@ -119,7 +120,7 @@ class WindowTable:
         window = self._window
         step = max(1, _WINDOWED_ROWS_MAX * (window.advance_ms or window.size_ms) // window.size_ms)
         for count, block in blocks:
-            times = window_times(self._rows.compute(self._time, block, count))
+            times = window_times(self._time, self._rows.compute(self._time, block, count))
             for first in range(0, count, step):
                 rows, starts = window_starts(times[first : first + step], window)
                 yield (
@@ -137,7 +138,7 @@ class WindowTable:
                 whole.setdefault(name, []).extend(column)
         if not total:
             return
-        times = window_times(self._rows.compute(self._time, whole, total))
+        times = window_times(self._time, self._rows.compute(self._time, whole, total))
         keys = keys_of(
             [self._rows.compute(expression, whole, total) for expression in self._window.partition_by], total
         )

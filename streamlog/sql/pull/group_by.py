@@ -17,7 +17,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Plan
 from streamlog.sql.columns.sort import GroupKeys, representatives
 from streamlog.sql.columns.vectors import append_by_key
-from streamlog.sql.formats.event_time import milliseconds
+from streamlog.sql.columns.window_tables import window_times
 from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.fitting import comparable_column
@@ -44,6 +44,7 @@ from streamlog.streams.for_sql.rows import (
     hopping,
     share_out,
     tumbling,
+    types_in,
 )
 
 _NEVER_LATE_MS: Final = 1 << 62
@@ -91,9 +92,14 @@ def grouped(
             if windows is None:
                 aggregation.add(count, keys, columns)
             else:
-                for some, values in _in_windows(
-                    windows, plan.rows.compute(time, block, count), keys, columns
-                ):
+                times = plan.rows.compute(time, block, count)
+                has_own_time = plan.query.window is not None and plan.query.window.time is not None
+                if has_own_time or not types_in(times) <= {
+                    int,
+                    NoneType,
+                }:  # A column named rowtime can have any type.
+                    times = window_times(time, times)
+                for some, values in _in_windows(windows, times, keys, columns):
                     check_cancelled()
                     if waits:
                         waiting.append((some, values))
@@ -331,8 +337,6 @@ def _in_windows(
     windows: TimeWindows | session, times: Column, keys: list[Any], columns: list[Column]
 ) -> Iterator[tuple[list[Any], list[Column]]]:
     """Prefix each group key with its window start and end, or for sessions with the row's time twice."""
-    if not set(map(type, times)) <= {int, NoneType}:  # A column named rowtime can have any type.
-        times = milliseconds(times)
     if has_none(times):  # An outer join can produce rows without a timestamp.
         has_time = [time is not None for time in times]
         times, keys = list(compress(times, has_time)), list(compress(keys, has_time))

@@ -22,7 +22,7 @@ import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
-from streamlog.errors import IllegalStateError
+from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.time_strings import is_time_string, spelling_range
@@ -131,7 +131,8 @@ class MaterializedTable:
                     app,
                     [app.store(name) for name in (STORE, NULL_STORE) if name in app.program.aggregates],
                 )
-            with suppress(IllegalStateError):  # The query has only just started, so read its topic instead.
+            # The topic is read instead if the query has only just started, or has failed on the result of a group.
+            with suppress(IllegalStateError, SqlError):
                 found = self._stored(self._view[1])
         if found is None:
             scan = Scan(self.topic, None)

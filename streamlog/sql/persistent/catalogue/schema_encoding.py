@@ -17,7 +17,7 @@ from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
 from streamlog.schemas.tables import TopicSchema, topic_messages
-from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
+from streamlog.sql.conversions import MISREAD, makes_nulls, reject, report_nulls
 from streamlog.sql.formats.column_decoders import (
     Report,
     conformed,
@@ -188,7 +188,15 @@ class SchemaRows:
                 raise SerializationError(
                     f"column {name} is {type}, and cannot hold {given[indexes[0]]!r:.80}"
                 )
-            report_nulls(f"{what} of {self._topic}", len(indexes), given[indexes[0]])
+            name_of_loss = f"{what} of {self._topic}"
+            reject(
+                name_of_loss,
+                len(indexes),
+                given[indexes[0]],
+                None,
+                "would be rounded",
+                "To round it, use CAST",
+            )
 
         report_losses(name, type, column, converted, report)
         return list(map(_with_zone, converted)) if type.contains("TIMESTAMP") else converted

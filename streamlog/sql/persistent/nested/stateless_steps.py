@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import astuple, replace
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.window_tables import bound_column, bound_offset_ms, window_starts
+from streamlog.sql.columns.window_tables import bound_column, bound_offset_ms, window_starts, window_times
 from streamlog.sql.formats.column_decoders import conformed
-from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import STRING, SqlType, needs_promotion, promoted, widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
@@ -222,14 +221,17 @@ def _timed_step(
     is_timestamp = (
         range_of(time, flow, step.expressions(flow.schema)) == (0, 0) and not flow.has_missing_times
     )
-    column = ColumnFunction(step.rows(flow.schema).of(time), kind)
+    given = step.rows(flow.schema).of(time)
+    column = ColumnFunction(
+        StreamExpression(repr(given), lambda rows: window_times(time, given.compute(rows))), kind
+    )
 
     def open(task: Task) -> Operate:
         def operate(rows: RowBatch) -> RowBatch:
             if is_timestamp:
                 return change(rows, rows.timestamps)
             values, rows = computed(task, column, rows, node)
-            return change(rows, milliseconds(values)) if values else rows
+            return change(rows, values) if values else rows
 
         return operate
 
