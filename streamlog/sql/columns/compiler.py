@@ -230,7 +230,7 @@ class Compiler:
 
     def _is_undeclared(self, node: Any, operand: CompiledExpression) -> bool:
         """Return whether an operand can be a number whose type no declaration states."""
-        if not operand.may_be_anything:
+        if operand.type.keeps_fractions or (operand.is_sure and not operand.may_be_anything):
             return operand.type.keeps_fractions
         node = node.original if isinstance(node, _Compiled) else node
         return node is not None and any(
@@ -322,7 +322,7 @@ class Compiler:
         self._check_numbers(node, left.type, right.type)
         type = type_of_arithmetic(sign, left.type, right.type)
         if sign == "/" and not node.truncates and any(map(self._is_undeclared, nodes, both)):
-            if type.name in _INTEGERS and isinstance(node.right, syntax.Literal) and node.right.value:
+            if type.name in _INTEGERS and left.is_sure and getattr(node.right, "value", None):
                 return self._made(both, "{} / {}".format, DOUBLE)
             type = DOUBLE if type.name in _INTEGERS else type
             call = f"{self.value(divide_undeclared)}({{}}, {{}})".format

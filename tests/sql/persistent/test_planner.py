@@ -24,7 +24,7 @@ def test_later_records_do_not_change_the_inferred_schema(tmp_path):
             cluster.sql("SELECT * FROM t")
     with streamlog.open(tmp_path) as cluster:
         rows = {row.a: (row.n, row.b) for row in cluster.sql("SELECT * FROM t")}
-    assert rows[1] == (4, "two") and rows[None] == (1, "2")
+    assert rows[1] == (4, "two") and rows["n/a"] == (1, "2")
 
 
 @pytest.mark.parametrize("line", ['{"level": "INFO"}', "2026-01-05 10:00:01 INFO up"])

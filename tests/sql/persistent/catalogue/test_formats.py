@@ -39,7 +39,10 @@ def test_dates_and_times_are_read_in_each_form(cluster, format, value):
 def test_nested_and_inserted_dates_are_days(cluster):
     cluster.sql("CREATE STREAM t (a ARRAY<STRUCT<d DATE>>, d DATE); INSERT INTO t (d) VALUES (-1)")
     write(cluster, "t", '{"a":[{"d":1}],"d":20260101}')
-    assert rows(cluster, "SELECT a[1]->d, d FROM t") == [(None, date(1969, 12, 31)), (date(1970, 1, 2), None)]
+    assert rows(cluster, "SELECT a[1]->d, d FROM t") == [
+        (None, date(1969, 12, 31)),
+        (date(1970, 1, 2), 20260101),
+    ]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,8 @@ def joined():
                 producer.send("users", b'{"version":%d}' % number, b"%d" % (number % 3), timestamp=2 * number)
                 producer.send("orders", json.dumps(order).encode(), b"%d" % number, timestamp=2 * number + 1)
         cluster.sql(
-            "CREATE TABLE orders (id BIGINT PRIMARY KEY, owner BIGINT, n BIGINT, s STRING, b BOOLEAN)"
+            "CREATE TABLE orders (id BIGINT PRIMARY KEY, owner BIGINT, n BIGINT, s STRING, b BOOLEAN) "
+            "WITH (value_format='JSON')"
         )
         cluster.sql("CREATE TABLE users (id BIGINT PRIMARY KEY, version INTEGER)")
         cluster.sql(

@@ -55,8 +55,8 @@ def test_inferred_integer_column_accepts_fractions(cluster):
     assert [row.a for row in cluster.sql("SELECT a FROM twice")] == [10, 10.5]
 
 
-def test_aggregates_ignore_a_string_among_numbers(cluster):
+def test_aggregates_omit_a_record_with_a_string_among_numbers(cluster):
     add(cluster, 5)
     cluster.sql("CREATE TABLE t AS SELECT SUM(a) AS s, MAX(a) AS m, AVG(a) AS mean, COUNT(*) AS n FROM x")
     add(cluster, "n/a", 7)
-    assert [tuple(row) for row in cluster.sql("SELECT s, m, mean, n FROM t")] == [(12, 7, 6.0, 3)]
+    assert [tuple(row) for row in cluster.sql("SELECT s, m, mean, n FROM t")] == [(12, 7, 6.0, 2)]

@@ -125,6 +125,7 @@ def test_invalid_policy_is_rejected(cluster, options, message):
     ["id, CAST(text AS INT) AS n FROM lines", "id, SUM(CAST(text AS INT)) AS n FROM lines GROUP BY id"],
 )
 def test_values_that_become_null_are_counted(cluster, select, is_push):
+    cluster.sql("CREATE OR REPLACE STREAM lines (id INT, text STRING) WITH (value_format='JSON')")
     cluster.topic("lines")[0].delete_records(1)
     cluster.sql("INSERT INTO lines VALUES (4, 'forty')")
     if is_push:
