@@ -25,7 +25,6 @@ from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.rows.declared import with_declared
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, key_argument, uses_registry
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
     ComputeColumn,
@@ -248,10 +247,6 @@ class Program:
         format.is_computed = True
         format.is_default = given is None
         return format
-
-    def key_numbers(self, step: str) -> KeyNumbers:
-        """Return a new watcher for the keys that a step computes."""
-        return KeyNumbers(f"{self.subject}, {step}", self.hooks.checks_keys)
 
     # -- stores ----------------------------------------------------------------------------------------------
 

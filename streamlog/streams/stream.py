@@ -37,6 +37,7 @@ from streamlog.streams.steps.joins.join_keys import (
     merged_format,
     with_new_keys,
 )
+from streamlog.streams.steps.key_types import key_decoder, watch_keys
 from streamlog.streams.steps.result_types import output_types, result_type
 from streamlog.values.descriptions import TABLE, Description
 
@@ -226,12 +227,9 @@ class Stream(SuggestsNames, Generic[K, V]):
             A stream of the same values with the new keys.
         """
 
-        numbers = self.program.key_numbers("rekey")
-
         def change(rows: RowBatch, results: list[Any]) -> RowBatch:
             if with_key and stream.key_format.base.is_compared:
                 self.key_format.check_copies(rows, results)
-            numbers.check(results)
             return with_new_keys(rows, written_keys(results), self.key_format)
 
         stream = self._column_step(
@@ -242,7 +240,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             key_format=self.program.key_format(format),
         )
         stream.is_moved = True
-        stream.key_format.numbers = numbers
+        watch_keys(self.program, stream.key_format, stream.node.meaning)
         stream.key_format.key_type = partial(result_type, key, self)
         return stream
 
@@ -257,7 +255,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         key_format: Format | None = None,
     ) -> Stream[Any, Any]:
         column = ColumnFunction(
-            of_key_and_value(given, kind, self.key_format.decode_one) if with_key else given, kind
+            of_key_and_value(given, kind, key_decoder(self.key_format)) if with_key else given,
+            kind,
         )
         check_concurrency(concurrency, kind)
         overlapping = None
@@ -265,7 +264,9 @@ class Stream(SuggestsNames, Generic[K, V]):
             overlapping = ConcurrentCalls(column.given, concurrency, returns_iterable=kind == "flat_map")
 
         def open(task: Task) -> Operate:
-            quotes = None if key_format is None else KeyQuotes(self.program, key_format)
+            quotes = (
+                None if key_format is None else KeyQuotes(self.program, key_format, task.faults.application)
+            )
 
             def operate(rows: RowBatch) -> RowBatch:
                 # Copies that are not passed on are made for each call, which is faster than all in advance.
@@ -275,7 +276,6 @@ class Stream(SuggestsNames, Generic[K, V]):
                 values = rows.shown
                 originals = copied_column(values) if may_change and rows.encoded is not None else values
                 if with_key:
-                    self.key_format.check_computed_type()
                     keys = self.key_format.decodable(rows)
                     rows = rows.with_values(list(zip(keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
@@ -286,6 +286,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                     rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
                 if originals is not values:
                     rows = _with_changes(rows, values, originals, self.value_format)
+                if key_format is not None and key_format.numbers is not None:
+                    key_format.numbers.check(results)
                 return change(rows, results if quotes is None else quotes.applied(results))
 
             return operate

@@ -20,6 +20,7 @@ from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.join_keys import aligned, guarded
+from streamlog.streams.steps.key_types import key_decoder
 from streamlog.streams.steps.result_types import result_type
 
 if TYPE_CHECKING:
@@ -109,7 +110,9 @@ class Table(SuggestsNames, Generic[K, V]):
     def _changed(
         self, kind: str, given: object, change: Any, format: Format | None, with_key: bool
     ) -> Table[K, Any]:
-        column = ColumnFunction(of_key_and_value(given, kind, self._plain_key) if with_key else given, kind)
+        column = ColumnFunction(
+            of_key_and_value(given, kind, self._key_decoder()) if with_key else given, kind
+        )
         keeps_bytes = kind == "filter" and self.node.reuses_bytes
         if keeps_bytes:  # A later store relies on the values being equal to their bytes.
             column = column.on_copies()
@@ -134,8 +137,6 @@ class Table(SuggestsNames, Generic[K, V]):
                 return made
 
             def operate(rows: RowBatch) -> RowBatch:
-                if with_key:
-                    self.key_format.check_computed_type()
                 rows = task.owned(node, rows)
                 olds = side(rows, rows.olds or [None] * len(rows))
                 new_values = side(rows, rows.shown)
@@ -172,8 +173,9 @@ class Table(SuggestsNames, Generic[K, V]):
             self.program.result_types[node] = partial(result_type, column.given, self)
         return self.program.table(node, self.key_format, format, self.windows)
 
-    def _plain_key(self, key: bytes) -> Any:
-        return self.key_format.decode_one(key if self.windows is None else key.rpartition(b"@")[0])
+    def _key_decoder(self) -> Callable[[bytes], Any]:
+        decode = key_decoder(self.key_format)
+        return decode if self.windows is None else lambda key: decode(key.rpartition(b"@")[0])
 
     def top(
         self, n: int, by: Callable[[V], object] = col, *, smallest: bool = False, store: str | None = None

@@ -21,6 +21,7 @@ from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.aggregates import Aggregate
 from streamlog.streams.steps.distinct import add_distinct
 from streamlog.streams.steps.key_by import GroupingRule, encoded_keys, regrouped
+from streamlog.streams.steps.key_types import watch_keys
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.materialize import kept_as
 from streamlog.streams.steps.top_n import Ranking, results_of, top
@@ -124,6 +125,9 @@ def top_of_groups(
     grouping = GroupingRule(
         key or _record_key, arguments.by, keeps_windows=getattr(of, "windows", None) is not None
     )
+    if key is not None:
+        watch_keys(of.program, key_format, name)
+        grouping = grouping._replace(key_format=key_format)
     is_moved = key is not None or of.is_moved
     return _top(of, grouping, key_format, arguments, arguments.by.of, name, is_moved, store is not None)
 

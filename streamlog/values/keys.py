@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from datetime import datetime, timezone
+from decimal import Decimal
 from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.values.foreign_types import encode_hook
-from streamlog.values.numbers import with_finite_numbers
+from streamlog.values.numbers import PRECISION_MAX, trimmed, with_finite_numbers
 
 NULL_KEY: Final = b"\xff"
 """The record key for NULL in a key of one column. No string or JSON value has these bytes."""
@@ -38,6 +40,23 @@ def written_key(value: Any) -> bytes:
         return written_key(with_finite_numbers(value))
     key = KEY_ENCODER.encode(value)
     return KEY_ENCODER.encode(with_finite_numbers(value)) if b"null" in key else key
+
+
+def equalized(key: Any) -> Any:
+    """Return one value for all keys that are equal, such as 10, 10.0 and Decimal("10.00"), or one instant."""
+    if isinstance(key, Decimal) and key.is_finite() and abs(key.adjusted()) < PRECISION_MAX:
+        if key == key.to_integral_value():
+            return int(key)
+        return float(key) if Decimal(repr(float(key))) == key else trimmed(key)
+    if isinstance(key, float):
+        return int(key) if key.is_integer() else key
+    if isinstance(key, datetime):
+        return key if key.utcoffset() is None else key.astimezone(timezone.utc)
+    if isinstance(key, dict):
+        return {name: equalized(item) for name, item in key.items()}
+    if isinstance(key, (tuple, list)):
+        return tuple(map(equalized, key))
+    return key
 
 
 def field_names(key: bytes) -> tuple[str, ...]:
@@ -82,10 +101,13 @@ def windowed_text_of(key: bytes) -> bytes:
 
 
 def plain_forms(value: Any) -> tuple[bytes, ...]:
-    """Return the keys that a lookup tries, so that a UUID, date or enum and its text find each other."""
+    """Return the keys that a lookup tries, so that a UUID, date or enum and its text find each other.
+
+    So do equal numbers and instants.
+    """
     key = written_key(value)
     other = KEY_ENCODER.encode(value) if isinstance(value, str) else text_of(key)
-    return (key,) if other == key else (key, other)
+    return tuple(dict.fromkeys((key, other, written_key(equalized(value)))))
 
 
 def is_typed_string(key: bytes) -> bool:

@@ -136,13 +136,13 @@ def test_query_that_is_older_than_the_first_record(scene, warned, route, key):
     assert answer(scene, JOIN, True) == []
     scene.source.write(model.item(key.values[1], 1), key="p")
     run()
-    rows = scene.sql("SELECT a FROM answers")
     if route is REKEYED["function"] and key.type is not str:
-        assert "[computed-key-as-text]" in "".join(warned.take())
+        with pytest.raises(SqlError, match="with JSON's quotes"):
+            scene.sql("SELECT a FROM answers")
         scene.sql("DROP STREAM answers DELETE TOPIC")
         assert answer(scene, JOIN, True) == [1]
     else:
-        assert rows == [(1,)]
+        assert scene.sql("SELECT a FROM answers") == [(1,)]
 
 
 @cells(key=COMPUTED_KEYS)

@@ -200,14 +200,13 @@ def test_output_of_a_streams_table_is_a_table_with_its_types(cluster):
     assert rows(cluster, "SELECT value FROM counts WHERE key = 2 AND key = '2'") == [(2,)]
 
 
-def test_table_rejects_a_default_expiry_and_warns_of_records_without_keys(cluster):
+def test_table_rejects_a_default_expiry(cluster):
     cluster.alter_config({"log.retention.ms": "7d"})
     topic, create = cluster.create_topic("t"), "CREATE OR REPLACE TABLE t (id STRING PRIMARY KEY, n INT)"
-    topic.write(b'{"id":"a","n":1}')
+    topic.write(b'{"id":"a","n":1}', key=b"a")
     with pytest.raises(streamlog.StreamlogError, match="deletes rows after the default of 7d"):
         cluster.sql(create)
     topic.alter_config(retention_ms=-1), cluster.sql(create)
-    assert "[table-records-without-keys]" in str(cluster.sql("SELECT * FROM t").warnings[0])
     pitfalls.take()
     topic.alter_config(cleanup_policy="compact")
     rows(cluster, create)

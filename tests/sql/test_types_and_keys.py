@@ -8,6 +8,7 @@ from struct import pack
 
 import pytest
 
+from streamlog.errors import SqlError
 from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, warnings, written
 
 
@@ -123,13 +124,14 @@ def test_join_compares_the_values_of_keys(cluster, key, source):
     assert warnings(cluster, "SELECT city FROM j") == ""
 
 
-def test_join_warns_of_a_spelling_that_appears_later(cluster):
+def test_join_stops_at_a_spelling_that_appears_later(cluster):
     declare(cluster, "customers", "id INT PRIMARY KEY, city STRING", (b"1", b"{}"), kind="TABLE")
     declare(cluster, "orders", "customer INT")
     cluster.sql("CREATE STREAM j AS SELECT c.city FROM orders o JOIN customers c ON o.customer = c.id")
     assert warnings(cluster, "SELECT * FROM j") == ""
     spread(cluster, "customers", (b"042", b"{}"))
-    assert "1 value may be matched wrongly in the key of customers" in warnings(cluster, "SELECT * FROM j")
+    with pytest.raises(SqlError, match="of customers has another spelling"):
+        cluster.sql("SELECT * FROM j")
 
 
 @pytest.mark.parametrize(

@@ -49,57 +49,6 @@ def test_imported_events_of_today_find_rows_that_were_loaded_before(cluster):
 
 
 @pytest.mark.parametrize(
-    ("build", "expected"),
-    [
-        (lambda app: app.table("rows"), ["table-records-without-keys"]),
-        (lambda app: (app.global_table("rows"), app.stream("other")), ["table-records-without-keys"]),
-        (lambda app: app.stream("rows").group_by_key().count(), ["records-without-keys"]),
-        (lambda app: app.stream("rows").join(app.table("other")), ["records-without-keys"]),
-        (lambda app: app.stream("rows", value="json").rekey(col.id).to_table(), []),
-    ],
-)
-def test_records_without_keys_are_reported(cluster, build, expected):
-    send(cluster, "rows", [{"id": 1}, {"id": 2}])
-    send(cluster, "other", [])
-    build(app := Streams(cluster, "shop"))
-    app.run(stop_at_end=True)
-    assert warned() == expected
-
-
-def coupon_if_any(order):
-    if order["coupon"]:
-        return order["coupon"]
-
-
-@pytest.mark.parametrize(
-    ("build", "warns"),
-    [
-        (lambda orders: orders.group_by(col.coupon).count(), True),
-        (lambda orders: orders.group_by(lambda order: order["coupon"]).count(), True),
-        (lambda orders: orders.group_by(col.coupon).top(1, col.id), True),
-        (lambda orders: orders.to_table().group_by(col.coupon).count(), True),
-        (lambda orders: orders.rekey(col.coupon).map(col.id).group_by_key().count(), True),
-        (lambda orders: orders.rekey(lambda _, order: order["coupon"], with_key=True).to_table(), True),
-        (lambda orders: orders.filter(~col.coupon.is_null()).group_by(col.coupon).count(), False),
-        (lambda orders: orders.rekey(col.coupon).filter(~col.coupon.is_null()).to_table(), False),
-        (lambda orders: orders.group_by(lambda order: order["coupon"] or None).count(), False),
-        (lambda orders: orders.group_by(coupon_if_any).count(), False),
-        (
-            lambda orders: orders.rekey(lambda _, order: order["coupon"] or None, with_key=True).to_table(),
-            False,
-        ),
-        (lambda orders: orders.rekey(col.coupon).join(orders.repartition(2).to_table()), False),
-        (lambda orders: orders.rekey(col.coupon).to("out"), False),
-    ],
-)
-def test_computed_key_of_none_is_reported_unless_it_is_intended(cluster, build, warns):
-    send(cluster, "orders", [{"id": 1, "coupon": "1"}, {"id": 2, "coupon": None}], "id")
-    build((app := Streams(cluster, "shop")).stream("orders", value="json"))
-    app.run(stop_at_end=True)
-    assert warned() == ["records-without-keys"] * warns
-
-
-@pytest.mark.parametrize(
     ("size", "grace", "expected"),
     [("1m", "1d", ["results-held-back"]), ("1m", "5s", []), ("1d", "1h", [])],
 )
@@ -109,17 +58,6 @@ def test_results_that_wait_for_a_long_grace_period_are_reported(cluster, size, g
     clicks = app.stream("clicks", value="json", timestamp=col.time)
     clicks.group_by(col.user).window(tumbling(size, grace=grace)).count().emit("final").to("counts")
     app.run(stop_at_end=True)
-    assert warned() == expected
-
-
-@pytest.mark.parametrize("look", [lambda store: store["tea"], lambda store: list(store.items())])
-@pytest.mark.parametrize(("key", "expected"), [("id", ["store-key-split"]), ("item", [])])
-def test_store_key_in_several_partitions_is_reported(cluster, look, key, expected):
-    send(cluster, "orders", [{"id": n, "item": "tea"} for n in range(10)], key)
-    app = Streams(cluster, "shop")
-    app.stream("orders").process(lambda record, state: state.put("tea", 1), store="sold")
-    app.run(stop_at_end=True)
-    look(app.store("sold"))
     assert warned() == expected
 
 

@@ -52,22 +52,6 @@ def test_conflicting_spellings_of_numbers(batches, conflict):
     assert repr([spellings.conflict(keys) for keys in batches][-1]) == repr(conflict)
 
 
-@pytest.mark.parametrize("step", ["rekey", "count", "top"])
-def test_step_warns_once_about_such_keys(cluster, caplog, step):
-    for partition in (0, 1, 1):
-        send(cluster, None, partition)
-    app = Streams(cluster, "app")
-    stream, key = app.stream("t", value="json"), lambda value: [1, 1.0][value["n"]]
-    if step == "rekey":
-        stream.rekey(key).to("out")
-    elif step == "count":
-        stream.group_by(key).count("n")
-    else:
-        stream.group_by(key).top(1, by=streamlog.col.n).to("out")
-    app.run(stop_at_end=True)
-    assert caplog.text.count("numbers such as 1 and 1.0") == 1
-
-
 def test_non_finite_keys_differ_from_each_other_and_from_null():
     keys = [nan, -inf, [inf, None], 1.0]
     assert list(map(written_key, keys)) == [b"NaN", b"-Infinity", b'["Infinity",null]', b"1.0"]
@@ -124,16 +108,6 @@ def count_in_two_runs(cluster, step, keys):
         )
         (stream.group_by(key) if step == "group_by" else stream.rekey(key).group_by_key()).count("n")
         app.run(stop_at_end=True)
-
-
-@pytest.mark.parametrize("step", ["group_by", "rekey"])
-@pytest.mark.parametrize(
-    ("keys", "warnings"),
-    [([1, 1.0], 1), ([HALF, PADDED], 1), ([1, 2], 0), (["1", "1.0"], 0), ([b"\xff", 1], 0)],
-)
-def test_aggregation_compares_keys_with_those_of_an_earlier_run(cluster, caplog, step, keys, warnings):
-    count_in_two_runs(cluster, step, [[key] for key in keys])
-    assert caplog.text.count("have numbers such as") == warnings
 
 
 @dataclass(frozen=True)

@@ -29,14 +29,17 @@ def declare(cluster, left, right):
     [("DOUBLE", ["7.0", "7.5"]), ("DECIMAL(4, 2)", ["7", "7.5"]), ("BYTES", ["'a'", "'b'"])],
 )
 @pytest.mark.parametrize("nesting", ["", " AND n <= m"])
-def test_lookup_in_a_table_with_an_untyped_key(cluster, caplog, type, values, nesting):
+def test_lookup_in_a_table_with_an_untyped_key(cluster, type, values, nesting):
     declare(cluster, type, "ANY")
     for table in "rl":
         for number, value in enumerate(values):
             cluster.sql(f"INSERT INTO {table} VALUES (CAST({value} AS {type}), {number})")
-    cluster.sql(f"CREATE STREAM j AS {JOIN}{nesting}")
-    assert sorted(rows(cluster, "SELECT n, m FROM j")) == [(0, 0), (1, 1)]
-    assert caplog.text.count("[untyped-join-key]") == 1 and "topic 'r': a join" in caplog.text
+    create = f"CREATE STREAM j AS {JOIN}{nesting}"
+    if type == "BYTES":
+        assert sorted(rows(cluster, f"{create}; SELECT n, m FROM j")) == [(0, 0), (1, 1)]
+    else:
+        with pytest.raises(SqlError, match="declare the key's type"):
+            cluster.sql(create)
 
 
 def test_join_continues_after_first_keys_that_are_spelled_differently(cluster):

@@ -16,10 +16,4 @@ PITFALLS: tuple[Pitfall, ...] = (
         "unprocessed input.",
         "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
     ),
-    Pitfall(
-        "untyped-join-key",
-        "A join looks up numbers or bytes in a table whose key has the type ANY, and matches only keys that are "
-        "spelled alike.",
-        "Declare the type of the table's key.",
-    ),
 )

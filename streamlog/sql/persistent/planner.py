@@ -89,7 +89,9 @@ class _Use(msgspec.Struct, frozen=True):
 
     @property
     def key_forms(self) -> KeyForms:
-        return CURRENT_FORMS if self.before is None else self.before.key_forms
+        if self.before is None:
+            return CURRENT_FORMS
+        return replace(self.before.key_forms, is_earlier=self.options.is_earlier)
 
 
 class Planner:

@@ -16,7 +16,6 @@ from streamlog.streams.rows.event_time import (
 )
 from streamlog.streams.rows.expressions import ColumnFunction, Expression, Selector, col
 from streamlog.streams.rows.formats import Bytes, Format, PlainRow, format_of, json_column, written_keys
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
 from streamlog.streams.rows.text_order import is_non_iso_date
 from streamlog.streams.rows.typedefs import Key

@@ -108,6 +108,10 @@ class Format:
     """For keys without a declared format, the format of the keys that a join compares them with."""
     numbers: KeyNumbers | None = None
     """The check of the step that has computed the keys."""
+    decode_typed: Callable[[bytes], Value] | None = None
+    """Decodes a key with the type that it was computed with, if the program has named no format."""
+    stored_spellings: tuple[list[str], set[bytes]] | None = None
+    """The IDs of the changelogs with these keys, and those of their keys that keep their spelling."""
     is_small = False
     """Whether every value is known to be a few numbers."""
     fields: tuple[str, ...] = ("key", "value", "timestamp")
@@ -181,11 +185,6 @@ class Format:
 
     def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:
         """Raise ConfigError if computed keys are copies of these rows' keys, and equal keys decode differently."""
-
-    def check_computed_type(self) -> None:
-        """Warn if a function is about to get computed keys as text, although they had another type."""
-        if self.is_default and self.numbers is not None:
-            self.numbers.check_is_text()
 
     def compare(self) -> None:
         """Note that a step groups or joins by keys of this format."""

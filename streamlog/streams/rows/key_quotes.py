@@ -7,19 +7,26 @@ Keys are compared as bytes. A step therefore writes such keys like those that th
  3. otherwise in quotes.
 
 The topics are sampled only when a step computes such a key.
+
+Equal numbers and instants get one spelling if the keys are compared. A key keeps another spelling that a store of
+0.4.0 has, and all keys do if a joined topic has such spellings.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from datetime import date
+from datetime import date, datetime
+from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.streams.rows.batch import types_in
-from streamlog.values.keys import is_typed_string, text_of, written_key
+from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.rows.topology import changelog_topic
+from streamlog.values.keys import equalized, is_typed_string, text_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -28,17 +35,69 @@ if TYPE_CHECKING:
 
 _QUOTED: Final = (UUID, date, Enum)
 SAMPLE_RECORDS: Final = 50
+_OTHER_SPELLING: Final = re.compile(rb'\d\.0\b|\de\+?\d|"-?\d[\d.E+-]*"|\d[+-]\d\d:\d\d')
+"""Finds a float without a fraction, a decimal in quotes, or the offset of a time."""
+_FRACTION: Final = re.compile(rb"\d\.\d|" + _OTHER_SPELLING.pattern)
 
 
 class KeyQuotes:
     """The decision of one step in one task. `format` is that of its keys, or of the table that it looks them up in."""
 
-    def __init__(self, program: Program, format: Format) -> None:
-        self._program, self._format = program.substitute or program, format
+    def __init__(self, program: Program, format: Format, application: str) -> None:
+        """`application` is the name that the program runs under, which is another one in a rebuild."""
+        self._program, self._format, self._application = program.substitute or program, format, application
+        formats = _connected(format)
+        self._stores = [spec for spec, _ in program.topology.stores.values() if spec.key_format in formats]
+        self._inputs = [other.key_topic for other in formats if other.key_topic is not None]
+        is_compared = bool(self._stores or self._inputs or format.is_compared)
+        self._equalizes = is_compared and program.hooks.checks_keys and not format.is_binary
+        self._stored: set[bytes] | None = None
         self._is_text: bool | None = None if format.reads_text and program.hooks.checks_keys else False
 
     def applied(self, keys: list[Any]) -> list[Any]:
-        """Return computed keys, with strings in place of those that must be written without quotes."""
+        """Return computed keys in the form in which they are written, and grouped with `==`."""
+        keys = self._unquoted(keys)
+        if not self._equalizes or _has_one_spelling(keys):
+            return keys
+        cluster = self._program.cluster
+        if self._inputs and (samples := list(_samples(cluster, self._inputs))):
+            self._equalizes = not any(_FRACTION.search(key) for some in samples for key in some)
+            self._inputs = []
+        if not self._equalizes:
+            return keys
+        if self._stored is None:
+            self._stored = self._stored_spellings()
+        equal: list[Any] = list(map(equalized, keys))
+        if self._stored:
+            pairs = zip(written_keys(keys), written_keys(equal), strict=True)
+            return [own if own in self._stored else other for own, other in pairs]
+        # True equals 1, but is another key.
+        return equal if types_in(equal) <= {int, float, str, datetime, type(None)} else written_keys(equal)
+
+    def _stored_spellings(self) -> set[bytes]:
+        """Return the keys of the stores that may not be in the one spelling. The tasks of a process share them."""
+        cluster = self._program.cluster
+        logs = {changelog_topic(self._application, spec.name): spec for spec in self._stores}
+        topics = [cluster.topic(name) for name in sorted(logs.keys() & set(cluster.topics))]
+        identity = [topic.topic_id for topic in topics]
+        if self._format.stored_spellings is None or self._format.stored_spellings[0] != identity:
+            found: set[bytes] = set()
+            for topic in topics:
+                with cluster.consumer(stop_at_end=True) as consumer:
+                    consumer.assign([partition.topic_partition for partition in topic])
+                    consumer.seek_to_beginning()
+                    while not consumer.at_end:
+                        for columns in consumer.poll_columns(1.0, fields=("key",)):
+                            keys = filter(_OTHER_SPELLING.search, filter(None, columns.keys or ()))
+                            is_windowed = logs[topic.name].windows is not None
+                            found.update(
+                                key.rpartition(b"@")[0] or key if is_windowed else key for key in keys
+                            )
+            self._format.stored_spellings = identity, found
+        return self._format.stored_spellings[1]
+
+    def _unquoted(self, keys: list[Any]) -> list[Any]:
+        """Put strings in place of the keys that must be written without quotes."""
         if self._is_text is False:
             return keys
         kinds = {
@@ -55,8 +114,7 @@ class KeyQuotes:
         """Return whether to write text, or None if that can wait until a joined topic has records."""
         program, formats = self._program, _connected(self._format)
         cluster = program.cluster
-        stores = [spec for spec, _ in program.topology.stores.values() if spec.key_format in formats]
-        changelogs = [program.log_topic(spec) for spec in stores if spec.source_topic is None]
+        changelogs = [program.log_topic(spec) for spec in self._stores if spec.source_topic is None]
         for keys in _samples(cluster, changelogs):
             if any(key.startswith(b'"') for key in keys):
                 return False
@@ -69,6 +127,20 @@ class KeyQuotes:
         if inputs and not changelogs and not any(format.is_declared for format in inputs):
             return None
         return any(_will_have_text(cluster, format) for format in inputs)
+
+
+def _has_one_spelling(keys: list[Any]) -> bool:
+    """Return whether the bytes of some keys are equal exactly if their `equalized` values are."""
+    kinds = types_in(keys) - {str, bytes, type(None)}
+    if kinds <= {int} or kinds == {bool}:
+        return True
+    if kinds <= {int, float}:
+        return not any(key.is_integer() for key in keys if type(key) is float)
+    if kinds == {datetime}:
+        return not any(key.utcoffset() for key in keys if type(key) is datetime)
+    if kinds <= {tuple, list}:
+        return _has_one_spelling([item for key in keys if type(key) in kinds for item in key])
+    return not any(issubclass(kind, (bool, float, Decimal, datetime, tuple, list, dict)) for kind in kinds)
 
 
 def _connected(format: Format) -> list[Format]:

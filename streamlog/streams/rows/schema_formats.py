@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
@@ -171,18 +170,22 @@ class SchemaFormat(Format):
         return self._id_places
 
     def _note_id_places(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
-        places, was_mixed = self._id_places, len(self._id_places) > 1
+        places = self._id_places
         for key, own in zip(keys, headers if headers and any(headers) else [()], strict=False):
             if key is not None and (frame := frames.with_header_frame(b"", own, frames.KEY_HEADER)):
                 places.setdefault("header", frame)
             elif key and (frame := frames.frame_of(key)):
                 places.setdefault("prefix", frame)
-        if self.is_compared and len(places) > 1 and not was_mixed:
-            message = (
-                "its keys have their schema ids both in headers and in prefixes, so equal keys can be "
-                "different keys"
+        if self.is_compared and len(places) > 1:
+            raise ConfigError(
+                f"the keys of {self.topic!r} have their schema ids both in headers and in prefixes, so equal keys have "
+                'different bytes. To group or join by their values, add .rekey(lambda key, _: key, "json", '
+                "with_key=True), and .to_table() for a table",
+                option="key",
+                value=self.topic,
+                allowed="keys that have their schema ids in one place",
+                is_mistake=True,
             )
-            pitfalls.warn("key-schema-ids-mixed", self._subject, message, count=0)
 
     def with_key_headers(self, rows: RowBatch) -> Sequence[Headers] | None:
         """Return the headers of rows, with the schema id of each key that has lost it in a stateful step."""

@@ -28,7 +28,6 @@ class CopartitionGroup:
         self.placements = {topic: KeyPlacement(self.partitions) for topic in self.sources.values()}
         self.partitioner: str | None = None
         """The partitioner of the group's repartition topics, once it is chosen."""
-        self.is_known_misplaced = False
         self._has_split_key = False
         """Whether two inputs have the same key in different partitions."""
 

@@ -7,7 +7,8 @@ For each group of topics that must be co-partitioned (see `copartition_groups`):
     `input_repartition`).
  3. Write the repartition topics with the partitioner of the remaining inputs. If the inputs do not reveal it
     yet, choose when the first record is repartitioned.
- 4. Keep checking a sample of the records that are read, and warn about misplaced keys.
+ 4. Keep checking a sample of the records that are read. If one is misplaced, start again with that evidence, which
+    either repartitions its input or stops the application.
 
 Invariants:
  1. State never changes partition. An origin is *pinned* once its records have reached a store. A pinned input
@@ -24,8 +25,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, runtime_of
+from streamlog.columns import Columns
+from streamlog.errors import TopologyChangedError
 from streamlog.record import TopicPartition
 from streamlog.streams.deployment.manifest import GROWN
 from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic
@@ -43,8 +45,9 @@ from streamlog.streams.running.key_placement import (
 from streamlog.streams.running.topics import partition_counts
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
     from streamlog.streams.rows.records import OutputRecords
     from streamlog.streams.running.runnable import RunnableProgram
 
@@ -90,8 +93,16 @@ def apply_input_moves(program: RunnableProgram, decisions: Decisions) -> None:
 class Copartitioning:
     """The partitioning of one running application. Creating it may insert steps into the topology."""
 
-    def __init__(self, program: RunnableProgram, cluster: Cluster) -> None:
+    def __init__(self, program: RunnableProgram, cluster: Cluster, evidence: Iterable[Columns] = ()) -> None:
+        """Sample the inputs, and add the `evidence` of an earlier instance.
+
+        Raises:
+            TopologyChangedError: Keys are misplaced, and the input cannot be repartitioned.
+        """
         self._program, self._cluster = program, cluster
+        self._earlier = list(evidence)
+        self.evidence: list[Columns] = []
+        """The keys that have been checked, once they show that some are misplaced."""
         self._samples: dict[str, list[Columns]] = {}
         self._next_offsets: dict[TopicPartition, int] = {}
         """The offset up to which each input partition has been sampled or checked."""
@@ -110,7 +121,7 @@ class Copartitioning:
         self._routes: dict[str, tuple[RepartitionNode, CopartitionGroup]] = {}
         self._record(groups)
         for group in groups:
-            self._warn_if_misplaced(group)
+            self._check_placement(group)
             for topic in group.placements:
                 self._groups_of_input.setdefault(topic, []).append(group)
             self._routes |= {
@@ -126,11 +137,11 @@ class Copartitioning:
     def observe(self, columns: Columns) -> None:
         """Check a sample of records that were read."""
         for group in self._groups_of_input.get(columns.topic, ()):
-            if columns.keys and not (group.is_known_misplaced and group.partitioner):
+            if columns.keys:
                 stride = (len(columns) - 1) // CHECKED_KEYS + 1
                 group.add(columns.topic, columns.partition, columns.keys[::stride])
                 self._next_offsets[TopicPartition(columns.topic, columns.partition)] = columns.offsets[-1] + 1
-                self._warn_if_misplaced(group)
+                self._check_placement(group, columns)
 
     def route(self, send: OutputRecords) -> list[OutputRecords]:
         """Return records for a repartition topic, with explicit partitions if CRC-32 would misplace them."""
@@ -168,7 +179,10 @@ class Copartitioning:
                 self._samples[columns.topic].append(columns)
         for group in groups:
             for topic in group.placements:
-                for columns in self._samples[topic]:
+                for columns in [
+                    *self._samples[topic],
+                    *(some for some in self._earlier if some.topic == topic),
+                ]:
                     group.add(topic, columns.partition, columns.keys or ())
             group.partitioner = self._best_partitioner(group)
         return groups
@@ -311,19 +325,23 @@ class Copartitioning:
         except BaseException:
             group.partitioner = None  # the batch is retried, and must not use an unrecorded choice
             raise
-        self._warn_if_misplaced(group)
+        self._check_placement(group)
 
     def _partitioner_of(self, move: RepartitionNode, group: CopartitionGroup) -> str | None:
         recorded = self._decisions.values.get(PARTITIONER + move.name) if group.stores[move] else None
         return recorded or group.partitioner
 
-    def _warn_if_misplaced(self, group: CopartitionGroup) -> None:
-        if group.is_known_misplaced:
-            return
+    def _check_placement(self, group: CopartitionGroup, *read: Columns) -> None:
         routes = {(self._partitioner_of(move, group), move.partitions) for move in group.moves}
         if routes <= {(group.partitioner, group.partitions)} and not group.has_misplaced_keys:
             return
-        group.is_known_misplaced = True
+        if any(len(self._cluster.topic(topic)) != self._partitions[topic] for topic in group.placements):
+            return  # the engine is about to notice the added partitions
+        self.evidence = [*read] + [
+            Columns(topic, partition, [0], keys=[key])
+            for topic, placement in group.placements.items()
+            for key, partition in placement.keys.items()
+        ]
         name = self._program.name
         topics = [f"{topic!r} by {placement}" for topic, placement in group.placements.items()]
         topics += [
@@ -333,16 +351,11 @@ class Copartitioning:
         ]
         count = group.partitions
         remedy = self._program.hooks.reset_advice or (
-            f"Write them with the same partitioner, or add .repartition({count}) after each input (for a "
-            f"table: app.stream(topic).repartition({count}).to_table()). Alternatively, stop the application "
-            "and call app.reset(); the next run then repartitions the inputs that need it and recomputes all "
-            "results from the input that remains"
+            f"Add .repartition({count}) after each input (for a table: app.stream(topic).repartition({count})"
+            ".to_table()). Alternatively, call app.reset(); the next run then repartitions the inputs that need it "
+            "and recomputes all results from the input that remains"
         )
-        pitfalls.warn(
-            "topics-not-copartitioned",
-            f"{self._program.subject}, inputs {', '.join(map(repr, group.placements))}",
-            "it misses join matches or splits the state of a key, because topics that must be co-partitioned "
-            f"place their keys differently: {'; '.join(topics)}",
-            count=0,
-            remedy=remedy,
+        raise TopologyChangedError(
+            f"{self._program.subject} would miss join matches or split the state of a key, because topics that must "
+            f"be co-partitioned place their keys differently: {'; '.join(topics)}. {remedy}"
         )

@@ -29,6 +29,7 @@ from streamlog.errors import (
     SerializationError,
     SqlError,
     StreamlogError,
+    TopologyChangedError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
@@ -351,9 +352,10 @@ class Engine:
         if self._recovery is Recovery.REPLAN:
             if self._deployment is not None:  # a rebuild keeps the steps of its application
                 self._deployment = checked_deployment(self.program, self.cluster)
+            evidence = self._copartitioning.evidence
+            if evidence or self.program.topology.move_names != self._move_names:
+                self._copartitioning = Copartitioning(self.program, self.cluster, evidence)
             has_new_steps = self.program.topology.move_names != self._move_names
-            if has_new_steps:
-                self._copartitioning = Copartitioning(self.program, self.cluster)
             self._use(plan_topology(self.program, self.cluster))
             if has_new_steps:
                 self._traffic.close()
@@ -471,6 +473,12 @@ class Engine:
                     count = max(count, self._move_markers({}))
             except TopicsChanged:
                 self._recovery = Recovery.REPLAN
+                return 1
+            except TopologyChangedError:
+                is_new = self._copartitioning.evidence and self._recovery is not Recovery.REPLAN
+                if not is_new or self._deployment is None:
+                    raise
+                self._recovery = Recovery.REPLAN  # the misplaced input may have no state yet
                 return 1
         if not count and (traffic := engine_of(self._consumer).traffic).timers_checked_us is not None:
             traffic.timers_checked_us = begun_us

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABCMeta
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from contextlib import suppress
 from datetime import date, datetime
 from functools import cached_property
 from operator import itemgetter
@@ -188,7 +189,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 found[encode(key)] = None
             except Exception:
                 continue  # the key has no such encoding, and a custom serde may raise any error for it
-        if (isinstance(key, str) or format.reads_text) and not format.is_binary:
+        if (
+            isinstance(key, str) or format.reads_text or self._spec.key_format.is_computed
+        ) and not format.is_binary:
             found |= dict.fromkeys(plain_forms(key))
         return tuple(stored for stored in found if stored is not None) or (written_key(key),)
 
@@ -198,7 +201,17 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         high = None if end is None else self._encodings(end)[0]
         for key, value in self._read(lambda stores: sorted(self._committed(stores), key=itemgetter(0))):
             if (low is None or key >= low) and (high is None or key < high):
-                yield self._spec.key_format.decode_one(key), value
+                yield self._decoded(key), value
+
+    def _decoded(self, stored: bytes) -> Any:
+        """Decode a key. A computed one must be hashable, so a list becomes a tuple, and a dict stays text."""
+        format = self._spec.key_format
+        if format.decode_typed is not None:
+            key = format.decode_typed(stored)
+            with suppress(TypeError):
+                hash(key := tuple(key) if type(key) is list else key)
+                return key
+        return format.decode_one(stored)
 
     def _committed(self, stores: list[Store]) -> Iterator[tuple[bytes, Any]]:
         """Yield all keys and values. The windows of a key are in time order."""

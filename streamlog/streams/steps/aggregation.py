@@ -22,6 +22,7 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates.result_shapes import key_shape, result_encoding
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
+from streamlog.streams.steps.key_types import watch_keys
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
 from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAggregate
 from streamlog.streams.steps.partials import receive_partials, send_partials
@@ -61,14 +62,15 @@ def add_aggregation(
     """
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
-    numbers = of.key_format.numbers if key is None else program.key_numbers(f"the aggregation {name!r}")
     if key is not None:
-        key_format.numbers = numbers
+        watch_keys(program, key_format, name)
         key_format.key_shape = partial(key_shape, key, of.value_format)
         key_format.key_type = partial(result_type, key.given, of)
     store_spec = StoreSpec(name, format, key_format, windows)
     on_key_field = partial(check_key_field, program, name)
-    spec = AggregationSpec(aggregates, key, late, store_spec, start, counter, numbers, on_key_field)
+    spec = AggregationSpec(
+        aggregates, key, late, store_spec, start, counter, key_format.numbers, on_key_field
+    )
     program.aggregates[name] = aggregates
     program.results[name] = aggregates.results
     if late is not None:
@@ -82,7 +84,7 @@ def add_aggregation(
         store = task.store(spec.store) if is_here else None
         kind = LocalTableAggregate if is_table else LocalAggregate
         step = kind(spec, task, first, store, needs_each(program.topology.nodes, last))
-        step.quotes = KeyQuotes(program, key_format)
+        step.quotes = KeyQuotes(program, key_format, task.faults.application)
         return step
 
     def open_last(task: Task) -> Operate:

@@ -17,7 +17,7 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, json_column, written_keys
-from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate, RepartitionNode
 from streamlog.streams.rows.typedefs import Value
@@ -52,14 +52,16 @@ class GroupingRule(NamedTuple):
         requires: A column that must not be None for a row to belong to any group. It must not change the values.
         keeps_ungrouped: Whether the rows of a stream are passed on even if their group is None.
         keeps_windows: Whether the window at the end of a row's key is appended to its group.
-        numbers: The check of the keys that `key` computes. `regrouped` sets it.
+        key_format: The format of the groups, if an application computes them with the column `key`.
+        spell: Converts those groups to the form in which they are written. Each task sets it.
     """
 
     key: ColumnFunction | Callable[[RowBatch], Bytes]
     requires: ColumnFunction | None = None
     keeps_ungrouped: bool = False
     keeps_windows: bool = False
-    numbers: KeyNumbers | None = None
+    key_format: Format | None = None
+    spell: Callable[[list[Value]], list[Value]] | None = None
 
 
 def regrouped(
@@ -75,23 +77,31 @@ def regrouped(
         with_keys: Whether the rows of a stream are paired with their keys, and keep their original bytes.
     """
     program, is_table, exact = of.program, of.kind == "table", format.exact
-    grouping = grouping._replace(numbers=program.key_numbers("group_by"))
 
     def open(task: Task) -> Operate:
+        rule = grouping
+        if (key_format := grouping.key_format) is not None:
+            quotes = KeyQuotes(program, key_format, task.faults.application)
+
+            def spell(groups: list[Value]) -> list[Value]:
+                if key_format.numbers is not None:
+                    key_format.numbers.check(groups)
+                return quotes.applied(groups)
+
+            rule = grouping._replace(spell=spell)
+
         def of_stream(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
             rows = task.owned(node, rows)
-            groups = _groups(task, grouping, rows, node)
+            groups = _groups(task, rule, rows, node)
             values = list(zip(rows.keys, rows.shown, strict=True)) if with_keys else rows.shown
             rows = rows.with_values(values, rows.encoded if with_keys else None).with_keys(groups)
             if grouping.keeps_ungrouped or not has_none(groups):
                 return rows
             return rows.where([group is not None for group in groups])
 
-        return (
-            (lambda rows: _changes(task, grouping, task.owned(node, rows), node)) if is_table else of_stream
-        )
+        return (lambda rows: _changes(task, rule, task.owned(node, rows), node)) if is_table else of_stream
 
     def send(task: Task, topic: str) -> Operate:
         def write(rows: RowBatch) -> None:
@@ -170,8 +180,8 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
             some = some.where([result is not None for result in results])
     if isinstance(key, ColumnFunction):
         results, some = computed(task, key, some, node)
-        if grouping.numbers is not None:
-            grouping.numbers.check(results)
+        if grouping.spell is not None:
+            results = grouping.spell(results)
         groups, indexes = encoded_keys(results), some.keys
     else:
         indexes = some.keys

@@ -251,8 +251,7 @@ class LocalAggregate:
             numbers = self._spec.key_numbers
             if numbers is not None:
                 numbers.check(keys)
-            keys = self.quotes.applied(keys)
-            keys = written_keys(keys) if numbers is not None and numbers.needs_encoding else _countable(keys)
+            keys = _countable(self.quotes.applied(keys))
         if needs_keys and column is not None and has_none(keys):
             keys = with_null_keys(keys)
         elif not needs_keys and keys is not rows.shown and has_none(keys):
@@ -372,7 +371,7 @@ def _assign_by_time(
 def _countable(keys: list[Any]) -> list[Any]:
     """Return hashable keys, by encoding them if they are lists or dicts."""
     try:
-        dict.fromkeys(keys[:1])
+        hash(next((key for key in keys if key is not None), None))
     except TypeError:
         return written_keys(keys)
     return keys

@@ -8,7 +8,14 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
-from streamlog.streams.steps.missing_keys import NO_KEY, NO_ROW_KEY, check_has_keys, keyed_rows
+from streamlog.streams.steps.missing_keys import (
+    NO_KEY,
+    NO_ROW_KEY,
+    check_has_keys,
+    has_computed_keys,
+    keyed_rows,
+    with_null_keys,
+)
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable
 
@@ -32,7 +39,9 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
                 if not has_keys and parent.topic is not None:
                     check_has_keys(task.faults.cluster, parent.topic)
                     has_keys = True
-                if task.faults.needs_keys:
+                if task.faults.needs_keys and has_computed_keys(parent):
+                    rows = rows.with_keys(with_null_keys(rows.keys))
+                elif task.faults.needs_keys:
                     rows = keyed_rows(task, rows, node, NO_ROW_KEY if kind == "table" else NO_KEY)
                 else:
                     task.faults.drop(rows.keys.count(None))

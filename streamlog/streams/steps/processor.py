@@ -30,6 +30,7 @@ from streamlog.streams.rows.formats import Format, computed_keys
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.key_types import key_decoder
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
 from streamlog.streams.steps.typedefs import AnyStream
@@ -95,23 +96,23 @@ class _Processor:
     def __init__(self, task: Task, node: Node, function: Callable[..., Any], key_format: Format) -> None:
         self._task, self._node, self._function, self._key_format = task, node, function, key_format
         self._state = None if node.store is None else State(task.store(node.store))
-        code = getattr(function, "__code__", None)
-        self._reads_keys = code is None or "key" in code.co_names
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         task, state, function, decode_key = (
             self._task,
             self._state,
             self._function,
-            self._key_format.decode_one,
+            key_decoder(self._key_format),
         )
-        if self._reads_keys:
-            self._key_format.check_computed_type()
         rows = task.owned(self._node, rows)
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
         decodable: list[Any] = self._key_format.decodable(rows)
-        keeps_bytes = self._key_format.base.is_binary or self._key_format.is_declared
+        keeps_bytes = (
+            self._key_format.base.is_binary
+            or self._key_format.is_declared
+            or self._key_format.numbers is not None
+        )
         try:
             origins: RecordLocations | list[Any] = task.origin.records(order)
         except KeyError:  # a timer or a watermark produced the rows, in a batch without records
@@ -342,8 +343,11 @@ class Batch(Mapping[str, list[Any]]):
     @property
     def record_keys(self) -> list[Any]:
         """The decoded keys."""
-        self._key_format.check_computed_type()
-        return self._key_format.decode(self._key_format.decodable(self._rows))
+        keys = self._key_format.decodable(self._rows)
+        if self._key_format.is_computed:
+            decode = key_decoder(self._key_format)
+            return [None if key is None else decode(key) for key in keys]
+        return self._key_format.decode(keys)
 
     @property
     def stored_keys(self) -> list[bytes | None]:

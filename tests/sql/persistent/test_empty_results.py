@@ -76,10 +76,6 @@ def test_having_a_count_of_one_writes_the_first_of_all_duplicates(cluster):
     ("statements", "name"),
     [
         (
-            "CREATE TABLE rows_ (id INT PRIMARY KEY, at BIGINT); SELECT * FROM rows_",
-            "table-records-without-keys",
-        ),
-        (
             "CREATE STREAM rows_ (id INT, ms BIGINT) WITH (timestamp='ms'); CREATE TABLE counts AS SELECT id, "
             "COUNT(*) AS n FROM rows_ WINDOW TUMBLING (SIZE 1 MINUTE) GROUP BY id EMIT FINAL; SELECT * FROM counts",
             "results-held-back",

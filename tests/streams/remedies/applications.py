@@ -359,7 +359,7 @@ def open_shops(shop, time_ms=START, **options):
     send(shop.cluster, "shops", [(key, {"id": key}, time_ms) for key in KEYS], **options)
 
 
-@follows("[rows-newer-than-events]", "To use the current rows")
+@follows("To use the current rows")
 def rows_of_that_time_compacted(shop):
     open_shops(shop), shop.run(joining()), open_shops(shop, START + DAY), open_shops(shop, START + DAY)
     app = shop.run(joining())
@@ -390,19 +390,19 @@ def record_too_late_for_a_join(shop):
     assert not warned()
 
 
-@follows("[topics-not-copartitioned]", "Write them with the same partitioner", expires=True)
+@follows("Alternatively, call app.reset()", expires=True)
 def other_partitioner(shop):
     open_shops(shop), shop.run(joining()), shop.age()
     more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
     send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
-    app = shop.run(joining())
-    assert "app.reset()" in shop.warning("topics-not-copartitioned")
+    app = shop.app(joining())
+    assert "app.reset()" in shop.error(app.run, stop_at_end=True)
     reset(shop, app)
     shop.check(app, totals(shop.remaining + more))
 
 
-@follows("Write them with the same partitioner", ways="rewritten repartitioned")
-def other_partitioner_corrected(shop, way):
+@follows("after each input (for a table")
+def other_partitioner_corrected(shop):
     def repartitioned(app, sales):
         shops = app.stream("shops", key="str", value="json").repartition(2).to_table()
         summing(app, sales.repartition(2).join(shops, lambda sale, _: sale))
@@ -410,13 +410,8 @@ def other_partitioner_corrected(shop, way):
     open_shops(shop), shop.run(joining())
     more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
     send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
-    app = shop.run(joining())
-    if way == "rewritten":
-        send(shop.cluster, "shops", more), app.run(stop_at_end=True)
-        app.reset("totals", publish=True)
-    else:
-        app = shop.app(repartitioned)
-        rebuild(shop, app, shop.error(app.run, stop_at_end=True))
+    shop.error(shop.run, joining())
+    app = shop.run(repartitioned)
     shop.check(app, totals(shop.sales + more))
 
 

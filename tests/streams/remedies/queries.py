@@ -221,7 +221,7 @@ def changelog_grown(shop):
     shop.check_table(totals(shop.remaining))
 
 
-@follows("DROP its stream or table with DELETE TOPIC", "[topics-not-copartitioned]", expires=True)
+@follows("DROP its stream or table with DELETE TOPIC", expires=True)
 def query_with_another_partitioner(shop):
     create = "CREATE STREAM copy AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.id"
     send(shop.cluster, "shops", [(key, {"size": 1}, START) for key in KEYS])
@@ -229,8 +229,7 @@ def query_with_another_partitioner(shop):
     more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
     shop.sql("PAUSE copy")
     send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
-    shop.sql("RESUME copy; SELECT * FROM copy")
-    assert "app." not in shop.warning("topics-not-copartitioned")
+    assert "app." not in shop.error(shop.sql, "RESUME copy; SELECT * FROM copy")
     shop.sql(f"DROP STREAM copy DELETE TOPIC; {create}")
     check_stream(shop, shop.remaining + more)
 
@@ -397,12 +396,14 @@ def join_of_a_described_table_is_no_lookup(shop):
     assert dict(map(tuple, rows)) == {"a": totals(shop.sales)["a"]} and not rows.warnings
 
 
-@follows("if its spellings differ, DROP the query")
+@follows(
+    "if its spellings differ, DROP the query", "this query compares as bytes; DROP", "their type was unknown"
+)
 def key_spelled_differently(shop):
     create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM items GROUP BY id"
     start(shop, f"CREATE TABLE items (item INT PRIMARY KEY, id STRING) WITH (partitions=2); {create}")
     send(shop.cluster, "items", [("42", {"id": "a"}), ("042", {"id": "a"})])
-    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
+    shop.error(shop.sql, "SELECT * FROM totals")
     shop.sql(f"DROP TABLE totals DELETE TOPIC; {create}")
     shop.check_table({"a": 1})
 
@@ -475,15 +476,15 @@ def view_has_rows_of_earlier_rules(shop):
 # -- joins and declarations ----------------------------------------------------------------------------------
 
 
-@follows("[untyped-join-key]", "whenever the table changes")
+@follows("whenever the table changes")
 def table_key_without_a_type(shop):
     declare = "CREATE TABLE rates (n {} PRIMARY KEY, rate INT)"
     join = "AS SELECT s.id AS id, s.n AS n FROM sales s JOIN rates r ON CAST(s.n AS DOUBLE) = r.n"
     send(shop.cluster, "rates", [("2", {"rate": 1}, START)])
-    start(shop, f"{declare.format('ANY')}; CREATE STREAM copy {join}", "copy")
-    shop.sql(
-        f"DROP STREAM copy DELETE TOPIC; DROP TABLE rates; {declare.format('INT')}; CREATE STREAM copy {join}"
+    assert "declare the key's type" in shop.error(
+        start, shop, f"{declare.format('ANY')}; CREATE STREAM copy {join}"
     )
+    shop.sql(f"DROP TABLE rates; {declare.format('INT')}; CREATE STREAM copy {join}")
     check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 2])
     join = join.replace("r.n", "r.rate")
     table = quoted(shop.error(shop.sql, f"CREATE TABLE other {join}"), r"join (\(SELECT.*?\))")

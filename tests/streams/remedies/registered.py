@@ -43,12 +43,12 @@ def two_key_schemas(shop):
     assert start_over(shop, count_keys(versions[1], True)) == {'{"id":1}': 2}
 
 
-@follows("[key-schema-ids-mixed]")
+@follows("both in headers and in prefixes")
 def ids_in_headers_and_prefixes(shop):
     formats = [serde.avro(int), serde.avro(int, id_in="header")]
     for keys in formats:
         write(shop, 1, 7, keys)
-    shop.run(count_keys(formats[0], False))
+    shop.error(shop.run, count_keys(formats[0], False))
     assert start_over(shop, count_keys(formats[0], True)) == {"7": 2}
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog import Streams, col
+from streamlog.errors import TopologyChangedError
 from streamlog.streams.running import decisions
 from streamlog.streams.running.decisions import Decisions
 from streamlog.streams.running.key_placement import SAMPLE_OFFSETS
@@ -13,7 +14,6 @@ from streamlog.streams.tasks.store_signatures import note_meanings
 from streamlog.testing import TopologyDriver
 from tests.streams.partitioned_joins import DIRECT, JOINS, NUMBERS, REPARTITIONED, Shop, by_last_digit
 
-WARNING = "must be co-partitioned"
 MORE = range(40, 60)
 
 
@@ -33,14 +33,13 @@ def catch_up(engine):
     ],
 )
 @pytest.mark.parametrize("join", JOINS)
-def test_join_finds_every_match_before_and_after_a_restart(cluster, caplog, join, orders, customers):
+def test_join_finds_every_match_before_and_after_a_restart(cluster, join, orders, customers):
     shop = Shop(cluster, join)
     shop.write_customers(customers, [*NUMBERS, *MORE])
     for numbers in (NUMBERS, MORE):
         shop.write_orders(orders, numbers)
         shop.app().run(stop_at_end=True)
         assert shop.matched() == list(range(numbers.stop))
-    assert WARNING not in caplog.text
     is_needed = orders != customers if join in DIRECT else customers is by_last_digit
     assert len(shop.repartitioned_inputs()) == is_needed
 
@@ -69,21 +68,33 @@ def test_empty_input_may_use_any_partitioner_if_the_table_uses_murmur2(cluster):
 
 
 @pytest.mark.parametrize("join", DIRECT)
-def test_mismatch_after_the_start_is_reported_once_and_fixed_by_a_reset(cluster, caplog, join):
+def test_mismatch_after_the_start_is_repartitioned_while_there_is_no_state(cluster, join):
     shop = Shop(cluster, join)
-    app = shop.app()
-    with opened(app.program) as engine:
+    with opened(shop.app().program) as engine:
         shop.write("crc32", "murmur2")
         catch_up(engine)
-    assert caplog.text.count(WARNING) == 1
-    assert "'orders' by crc32" in caplog.text and "'customers' by murmur2" in caplog.text
-    assert len(shop.matched()) < len(NUMBERS)
-    app.reset()
-    app.run(stop_at_end=True)
     assert shop.matched() == list(NUMBERS)
 
 
-def test_state_without_a_recorded_partitioner_keeps_crc32(cluster, caplog):
+@pytest.mark.parametrize("join", DIRECT)
+def test_mismatch_in_an_input_with_state_stops_until_a_reset(cluster, join):
+    shop = Shop(cluster, join)
+    shop.write("crc32", "crc32")
+    app = shop.app()
+    with opened(app.program) as engine:
+        catch_up(engine)
+        shop.write_customers("murmur2", MORE), shop.write_orders("crc32", MORE)
+        with pytest.raises(TopologyChangedError, match=r"co-partitioned.*repartition\(\d\).*app.reset"):
+            catch_up(engine)
+    with pytest.raises(TopologyChangedError, match="co-partitioned"):
+        app.run(stop_at_end=True)
+    assert shop.matched() == list(NUMBERS)
+    app.reset()
+    app.run(stop_at_end=True)
+    assert set(shop.matched()) == {*NUMBERS, *MORE}
+
+
+def test_state_without_a_recorded_partitioner_keeps_crc32(cluster):
     shop = Shop(cluster, "aggregate-table")
     shop.write_orders("crc32")
     shop.app().run(stop_at_end=True)
@@ -95,7 +106,6 @@ def test_state_without_a_recorded_partitioner_keeps_crc32(cluster, caplog):
     app.run(stop_at_end=True)
     assert list(app.store("n").items()) == sorted((f"c{n}", 2) for n in NUMBERS)
     assert shop.matched() == list(NUMBERS)
-    assert WARNING not in caplog.text
 
 
 def test_partitioner_is_kept_when_the_join_is_removed_and_when_a_store_is_rebuilt(cluster):

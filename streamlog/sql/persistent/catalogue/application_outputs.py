@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import output_types_of
+from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.column_decoders import Report, strings
@@ -86,7 +86,7 @@ def _names_key(source: TopicSource, query: syntax.Query) -> bool:
 
 
 def _check_first_keys(source: TopicSource, batch_keys: list[bytes | None]) -> None:
-    """Warn if a persistent query keeps quotes that a new one would remove."""
+    """Raise SqlError if a persistent query would keep quotes that a new one would remove."""
     keys = list(filter(None, batch_keys))
     if not keys:
         return
@@ -95,9 +95,11 @@ def _check_first_keys(source: TopicSource, batch_keys: list[bytes | None]) -> No
     if not _are_quoted(keys) or output_types_of(source.cluster, source.name).key is None:
         return
     if _are_quoted(source.first_stored("key")):
-        message = f"a query reads its keys with JSON's quotes, as in {keys[0].decode()!r:.60}"
-        remedy = "Drop the query with DELETE TOPIC, and create it again"
-        pitfalls.warn("computed-key-as-text", f"topic {source.name!r}", message, count=0, remedy=remedy)
+        raise SqlError(
+            f"the query would read the keys of {source.name} with JSON's quotes, as in {keys[0].decode()!r:.60}, because "
+            "their type was unknown when it was created; DROP the query with DELETE TOPIC and create it again",
+            is_mistake=True,
+        )
 
 
 def _decoder(shape: TypeShape) -> ValueDecoder | None:

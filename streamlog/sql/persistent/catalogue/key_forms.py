@@ -31,6 +31,11 @@ class KeyForms(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the keys of a join have UUIDs as their input spells them. REBUILD removes this property."""
     has_timestamp_windows: bool = False
     """Whether windows are those of the record timestamps, even if the source has a column called rowtime."""
+    is_earlier: bool = False
+    """Whether decimals without a scale keep their zeros, and any number is looked up in a table whose key is ANY.
+
+    The planner sets this for a query that 0.4.0 stored, and it is not stored itself.
+    """
 
     @property
     def names(self) -> list[str]:

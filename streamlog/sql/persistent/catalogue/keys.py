@@ -49,7 +49,7 @@ from streamlog.values.calendars import Calendar
 from streamlog.values.descriptions import Encoding
 from streamlog.values.equal_keys import key_identities
 from streamlog.values.keys import NULL_KEY, windowed_text_of
-from streamlog.values.numbers import with_finite_numbers
+from streamlog.values.numbers import trimmed, with_finite_numbers
 
 if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
@@ -219,12 +219,22 @@ class KeyLayout(msgspec.Struct, frozen=True):
             return msgspec.json.encode(with_finite_numbers(value), order="deterministic")
         return key
 
-    def converted(self, keys: Sequence[bytes | None], to: KeyLayout) -> list[bytes | None]:
-        """Encode keys in another format, keeping their windows. Malformed keys remain unchanged."""
+    def converted(
+        self, keys: Sequence[bytes | None], to: KeyLayout, trims: bool = False
+    ) -> list[bytes | None]:
+        """Encode keys in another format, keeping their windows. Malformed keys remain unchanged.
+
+        With `trims`, the decimals of a column without a scale lose their trailing zeros.
+        """
         parts = [
             (key, b"", b"") if key is None or self.window_ms is None else key.rpartition(b"@") for key in keys
         ]
         columns = self._decode([key for key, _, _ in parts])
+        if trims:
+            pairs = zip(columns, self.columns, strict=True)
+            columns = [
+                trimmed(list(column)) if has_any_scale(type) else column for column, (_, type) in pairs
+            ]
         rows = zip(*columns, strict=True)
         return [
             key if new is None or row.count(None) == len(row) else new + separator + window
@@ -251,6 +261,11 @@ class KeyLayout(msgspec.Struct, frozen=True):
             if self.format != "KAFKA" and _are_plain(keys, types):
                 return keys
         return self.converted(keys, self.as_plain())
+
+
+def has_any_scale(type: SqlType) -> bool:
+    """Return whether equal values of a type can differ in their trailing zeros, as 7.5 and 7.50 do."""
+    return type.name == "DECIMAL" and type.scale is None
 
 
 def _line(row: Sequence[SqlValue], delimiter: str) -> bytes:

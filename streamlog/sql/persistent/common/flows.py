@@ -27,7 +27,7 @@ from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import EACH, VALUES, AnyStream, AnyTable, Node, Operate, StreamOrTable
-from streamlog.streams.for_sql.rows import KeyNumbers, RowBatch
+from streamlog.streams.for_sql.rows import RowBatch
 from streamlog.streams.for_sql.steps import LookupRule, NewSearch
 
 if TYPE_CHECKING:
@@ -139,8 +139,6 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     grace_ms: int = GRACE_MS
     left_until: ExpiryTime | None = None
     right_until: ExpiryTime | None = None
-    key_numbers: dict[int, KeyNumbers] = {}
-    """See `RowExpressions.key`."""
 
 
 class GroupSpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from zlib import crc32
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.errors import SqlError
 from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
@@ -30,7 +31,7 @@ from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
-from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
+from streamlog.sql.persistent.catalogue.keys import KeyLayout, has_any_scale, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING
 from streamlog.sql.persistent.common.flows import RowFlow
@@ -41,6 +42,7 @@ from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.for_sql.programs import ALL, Node, SourceNode, plain_name
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
 from streamlog.streams.for_sql.steps import LookupRule, batches
+from streamlog.values.numbers import trimmed
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -86,7 +88,7 @@ class QuerySource(msgspec.Struct):
     uuid_keys: frozenset[str] = frozenset()
     """The key columns of a table that a join compares with declared UUIDs; see `uuid_keys`."""
     checks_keys: bool = False
-    """Whether the keys are compared as bytes, so that another spelling needs a warning."""
+    """Whether the keys are compared as bytes, so that another spelling stops the query."""
     versions_advice: tuple[str, str] | None = None
     """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
     is_followed: bool = False
@@ -181,7 +183,8 @@ def with_key_checks(
     """Decide how a query treats keys that can have several spellings, such as 042 and 42.
 
     Rewriting keys needs a repartition topic, so a new query does so only if its sources have such keys. If all sources
-    of a join do, they are taken to agree. `respelled` is the decision of a stored query, or None for a new one.
+    of a join in ksqlDB's dialect do, they are taken to agree.
+    `respelled` is the decision of a stored query, or None for a new one.
     """
     joins = [part.on for part in parts_of(query) if isinstance(part, syntax.Join)]
     joined = {part.name.upper() for on in joins for part in parts_of(on) if isinstance(part, syntax.Name)}
@@ -199,7 +202,8 @@ def with_key_checks(
     sides = [_with_object_keys(side, respelled) for side in sides]
     if respelled is None:
         found = [side for side in sides if is_compared(side) and side.source.has_other_spellings()]
-        respelled = [] if joins and len(found) == len(sides) else [side.source.name for side in found]
+        do_agree = joins and len(found) == len(sides) and all(side.source.is_ksqldb for side in sides)
+        respelled = [] if do_agree else [side.source.name for side in found]
     return [
         msgspec.structs.replace(
             side, respells_keys=side.source.name in respelled, checks_keys=side.source.name not in respelled
@@ -320,8 +324,14 @@ def flow_of(
     if converts or not keeps:
         side = msgspec.structs.replace(side, checks_keys=False)
     rewrites_keys = side.is_table and side.key is not None and not side.has_plain_key and not converts
+    trims = key is not None and not side.key_forms.is_earlier  # as for the keys that a join computes
     if rewrites_keys:
-        stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
+        stream = stream.process(
+            _under_plain_key(
+                side.key_type, side.keys.format == "KAFKA", trims and has_any_scale(side.key_type)
+            ),
+            value="bytes",
+        )
         side = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain()))
         moves = True
     if columns or not side.has_values or side.is_table or converts or side.checks_keys:
@@ -333,7 +343,7 @@ def flow_of(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
     if converts:
-        stream = stream.process(key_converter(side.keys, side.keys.as_plain()), value=format)
+        stream = stream.process(key_converter(side.keys, side.keys.as_plain(), trims), value=format)
         moves = True
     if side.uuid_keys:
         stream = stream.process(key_respeller(side.keys.as_plain(), side.uuid_keys), value=format)
@@ -393,9 +403,11 @@ def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:
     return is_composite and any(type.name not in _KEYS for _, type in side.keys.columns)
 
 
-def key_converter(keys: KeyLayout, to: KeyLayout) -> Callable[[Record], tuple[bytes | None, SqlValue]]:
+def key_converter(
+    keys: KeyLayout, to: KeyLayout, trims: bool = False
+) -> Callable[[Record], tuple[bytes | None, SqlValue]]:
     """Return a step that converts record keys to another format."""
-    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to)[0])
+    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to, trims)[0])
 
     @read_only
     def convert_key(record: Any) -> Any:
@@ -451,7 +463,7 @@ class RowDecoder:
             provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
         )
         keys = batch.stored_keys
-        if self._side.source.check_keys is not None:
+        if self._side.source.check_keys is not None and not self._side.key_forms.is_earlier:
             self._side.source.check_keys(keys)
         if self._side.is_table and not self._side.source.is_ksqldb and has_none(keys):
             check_row_keys(self._side.source.name, keys, batch.records)
@@ -472,6 +484,12 @@ class RowDecoder:
                 f"{MISREAD}the key of {self._side.source.name}, which this query compares as bytes; if its "
                 "spellings differ, DROP the query with DELETE TOPIC and create it again"
             )
+            if not self._side.source.is_ksqldb:
+                raise SqlError(
+                    f"the key {keys[rows[0]]!r:.60} of {self._side.source.name} has another spelling than the keys that "
+                    "this query compares as bytes; DROP the query with DELETE TOPIC and create it again",
+                    is_mistake=True,
+                )
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
 
     def _check_versions(self, batch: Batch, keys: list[bytes | None], message: str, remedy: str) -> None:
@@ -536,12 +554,12 @@ def _of_table(name: str, table: str) -> Callable[[Any], Any]:
     return of_table
 
 
-def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
+def _under_plain_key(type: SqlType, is_binary: bool, trims: bool) -> Callable[[Any], Any]:
     """Return a step that re-encodes record keys in the PLAIN format, so that they match computed keys."""
 
     @read_only
     def under_plain_key(record: Any) -> Any:
         (key,) = plain([record.key], type, is_binary)
-        return None if key is None else (stored(key, type, "PLAIN"), record.value)
+        return None if key is None else (stored(trimmed(key) if trims else key, type, "PLAIN"), record.value)
 
     return under_plain_key

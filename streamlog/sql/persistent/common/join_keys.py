@@ -6,7 +6,6 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Final
 
-from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.functions.types import ANY, SqlType
@@ -21,15 +20,10 @@ def have_equal_keys(left: SqlType, right: SqlType, forms: KeyForms, table: str |
     """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50.
 
     If the right type is that of a table's key, `table` is its topic. A key of type ANY has the bytes that its writer
-    chose, so it is looked up as INSERT would write the left value, with a warning.
+    chose, so only a query of 0.4.0 looks a fraction up in it, as INSERT would write that value.
     """
     if table is not None and right.name == ANY and not _have_equal_keys(left, right):
-        message = (
-            f"a join looks up {left} values in this table, whose key has the type ANY, so it matches only keys "
-            "that are spelled alike, and not 7.0 with 7"
-        )
-        pitfalls.warn("untyped-join-key", f"topic {table!r}", message, count=0)
-        return True
+        return forms.is_earlier or left.name == "BYTES"
     if forms.has_raw_numbers and left.name == right.name:
         return True
     return _have_equal_keys(left, right, not forms.has_raw_joins)

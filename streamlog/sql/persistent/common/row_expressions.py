@@ -34,9 +34,10 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
+from streamlog.sql.persistent.catalogue.keys import has_any_scale
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
-from streamlog.streams.for_sql.rows import Expression, KeyNumbers, PlainRow, types_in, written_keys
-from streamlog.values.numbers import with_finite_numbers
+from streamlog.streams.for_sql.rows import Expression, PlainRow, types_in, written_keys
+from streamlog.values.numbers import trimmed, with_finite_numbers
 
 Compute = Callable[[list[Any]], list[SqlValue]]
 _PYTHON: Final = {
@@ -127,7 +128,6 @@ class RowExpressions:
         self,
         expressions: Sequence[syntax.Expression],
         is_of_join: bool = False,
-        numbers: dict[int, KeyNumbers] | None = None,
     ) -> StreamExpression:
         """Return an expression that computes a record key for each row.
 
@@ -135,22 +135,8 @@ class RowExpressions:
             expressions: The parts of the key. Several parts are serialized as a list.
             is_of_join: Whether this is a join key. If any part is NULL, so is the key, and it matches
                 nothing.
-            numbers: The check of each part's decimals, by position. The two sides of a join share them.
         """
-        numbers = {} if numbers is None else numbers
-        computes = [
-            self._part_of_key(
-                part,
-                numbers.setdefault(
-                    position,
-                    KeyNumbers(
-                        f"expression {written(part, self._parameters)}",
-                        remedy="CAST them to a DECIMAL with a scale",
-                    ),
-                ),
-            )
-            for position, part in enumerate(expressions)
-        ]
+        computes = list(map(self._part_of_key, expressions))
         text = ", ".join(written(expression, self._parameters) for expression in expressions)
         if len(computes) == 1:
             if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
@@ -192,10 +178,10 @@ class RowExpressions:
         compute = self.compute(expression)
         return StreamExpression(repr(key), lambda rows: storable(with_offsets(compute(rows))))
 
-    def _part_of_key(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
+    def _part_of_key(self, expression: syntax.Expression) -> Compute:
         if self._key_forms.has_raw_numbers:
             expression = changed(expression, self._raw_number)
-        compute, of_key = self._storable(expression, numbers), self._expressions.check(expression).type
+        compute, of_key = self._storable(expression), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
         if of_key.name != "DOUBLE" and of_key.contains("DOUBLE") and not self._key_forms.has_signed_zeros:
             return lambda rows: _without_negative_zeros(compute(rows))
@@ -225,10 +211,10 @@ class RowExpressions:
             else node
         )
 
-    def _storable(self, expression: syntax.Expression, numbers: KeyNumbers) -> Compute:
+    def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
-        if type.name == "DECIMAL" and type.scale is None:
-            compute = _watched(compute, numbers)
+        if has_any_scale(type) and not self._key_forms.is_earlier:
+            compute = _trimmed(compute)
         if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
             if type.name in (*TEMPORAL, "DECIMAL") and not self._key_forms.has_quotes:
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
@@ -292,15 +278,9 @@ def _without_negative_zeros(value: Any) -> Any:
     return value + 0.0 if type(value) is float else value
 
 
-def _watched(compute: Compute, numbers: KeyNumbers) -> Compute:
-    """Warn if decimals without a declared scale, such as 7.5 and 7.50, can become different keys."""
-
-    def watched(rows: list[Any]) -> list[SqlValue]:
-        column = compute(rows)
-        numbers.check([value for value in column if type(value) is Decimal])
-        return column
-
-    return watched
+def _trimmed(compute: Compute) -> Compute:
+    """Give equal decimals without a declared scale, such as 7.5 and 7.50, one spelling."""
+    return lambda rows: trimmed(compute(rows))
 
 
 def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:

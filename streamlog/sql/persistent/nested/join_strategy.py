@@ -147,6 +147,9 @@ def _converted(
     right = scope.check(second).type
     is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
     is_untyped = left.name == ANY or (right.name == ANY and not is_lookup)
+    if right.name == ANY and is_lookup:
+        message = f"cannot look up {left} values in a key of type ANY, where 7 and 7.0 differ; declare the key's type"
+        raise step.error(condition, message)
     if not is_time and not is_untyped and not (left.is_number and right.is_number):
         raise step.error(condition, f"cannot join {left} with {right}; CAST one of them")
     common = right if is_lookup else TIMESTAMP if is_time else BYTES if BYTES in (left, right) else DOUBLE

@@ -154,7 +154,6 @@ def _by_key(
         expressions,
         is_of_join=True,
         null_key=null_key if is_kept else None,
-        numbers=spec.key_numbers,
     )
     grouping = GroupingRule(key, keeps_ungrouped=is_kept)
     return regrouped(flow.of, grouping, RowFormat(flow.schema), f"{step.name}-{_SIDES[side]}")

@@ -26,7 +26,6 @@ from streamlog.streams.for_sql.rows import (
     Bytes,
     ColumnFunction,
     Format,
-    KeyNumbers,
     SortColumn,
     SortOrder,
     format_of,
@@ -127,7 +126,6 @@ def key_of(
     is_of_join: bool = False,
     null_key: bytes | None = NULL_KEY,
     as_list: bool = False,
-    numbers: dict[int, KeyNumbers] | None = None,
 ) -> ColumnFunction:
     """Return a column that computes record keys in the PLAIN format.
 
@@ -138,11 +136,10 @@ def key_of(
         is_of_join: Whether the key is NULL if any of its parts is.
         null_key: The record key for NULL.
         as_list: Whether a key of one part is written as a list too.
-        numbers: See `RowExpressions.key`.
     """
     if not expressions:
         return ColumnFunction(StreamExpression("all rows", lambda rows: [ALL_ROWS] * len(rows)), "key")
-    given = ColumnFunction(step.rows(schema).key(expressions, is_of_join, numbers), "key")
+    given = ColumnFunction(step.rows(schema).key(expressions, is_of_join), "key")
     scope = step.expressions(schema)
     is_flat = schema.unsure.isdisjoint(scope.used(expressions)) and not any(
         scope.check(expression).type.name in (*NESTED, ANY) for expression in expressions

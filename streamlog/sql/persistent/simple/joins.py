@@ -24,7 +24,7 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowS
 from streamlog.sql.persistent.simple.join_plan import JoinOperand, JoinPlan
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.for_sql.programs import Streams, plain_name
-from streamlog.streams.for_sql.rows import KeyNumbers, read_only
+from streamlog.streams.for_sql.rows import read_only
 from streamlog.streams.for_sql.steps import join_foreign, join_tables
 
 _WORDS: Final = {"INNER": "join", "LEFT": "left_join", "FULL": "outer_join"}
@@ -115,10 +115,7 @@ class JoinedSources:
                 "grace": timedelta(milliseconds=grace_ms),
                 "store": plain_name(f"pairs-with-{side.name.lower()}"),
             }
-        numbers: dict[int, KeyNumbers] = {}
-        moving = [
-            self._key(half, of, numbers) for half, of in ((first, left), (second, right)) if not half.is_key
-        ]
+        moving = [self._key(half, of) for half, of in ((first, left), (second, right)) if not half.is_key]
         of: Any = left.of if left.is_table or first.is_key else left.stream.rekey(moving[0])
         other: Any = right.of if second.is_key else right.stream.rekey(moving[-1])
         joiner = _joiner(left.schema, right.schema, schema, written(join.on, self._parameters))
@@ -148,11 +145,11 @@ class JoinedSources:
             return contains_null
         return None if self._expressions.check(key[0]).type.name == "BYTES" else is_null
 
-    def _key(self, half: JoinOperand, flow: RowFlow, numbers: dict[int, KeyNumbers]) -> StreamExpression:
+    def _key(self, half: JoinOperand, flow: RowFlow) -> StreamExpression:
         """Return the expression that computes the join key of one side."""
         forms = self.sides[0].key_forms
         rows = RowExpressions(self._text, self._expressions, flow.schema, self._parameters, forms)
-        return rows.key(half.by, is_of_join=True, numbers=numbers)
+        return rows.key(half.by, is_of_join=True)
 
 
 def _joiner(left: RowSchema, right: RowSchema, made: RowSchema, text: str) -> Any:

@@ -27,7 +27,6 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import UNNAMED, Bytes, Format
-from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import (
@@ -81,8 +80,6 @@ def join_foreign(
         f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}"
     )
 
-    numbers = program.key_numbers(word)
-
     def spec(part: str) -> StoreSpec:
         return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)
 
@@ -90,7 +87,7 @@ def join_foreign(
         "subscribe",
         [left.node],
         lambda task: SubscriptionSender(
-            task, subscribe, foreign_key, not SIDES[word][1], right.key_format, numbers, program
+            task, subscribe, foreign_key, not SIDES[word][1], right.key_format, program
         ),
         detail=foreign_key,
         asks=[VALUES, OLDS, EACH],
@@ -140,14 +137,12 @@ class SubscriptionSender:
         foreign_key: ColumnFunction,
         is_left_join: bool,
         format: Format,
-        numbers: KeyNumbers,
         program: ProgramBuilder,
     ) -> None:
         assert node.store is not None
         self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
         self._versions, self._encode_key = task.store(node.store), KeyEncoder(format)
-        self._numbers = None if format.is_binary else numbers
-        self._quotes = KeyQuotes(program, format)
+        self._quotes = KeyQuotes(program, format, task.faults.application)
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
@@ -176,8 +171,6 @@ class SubscriptionSender:
         found: list[bytes | None] = [None] * len(values)
         if len(present):
             (results,), remaining = all_computed(self._task, [self._foreign_key], present, self._node)
-            if self._numbers is not None:
-                self._numbers.check(results)
             valid: list[Any] = remaining.keys
             for index, key in zip(valid, self._encode_key.column(self._quotes.applied(results)), strict=True):
                 found[index] = key

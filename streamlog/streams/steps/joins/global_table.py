@@ -138,11 +138,14 @@ def join_global(
         stream = in_format(stream, table.spec.key_format)
     format = None if value is None else program.format(value, "value")
     needs_keys = chosen is None and not has_computed_keys(stream.node)
-    numbers = program.key_numbers(word)
 
     def open(task: Task) -> Operate:
         store, key_format = task.globals[table.topic], table.spec.key_format
-        entries, encode, quotes = store.entries, KeyEncoder(key_format), KeyQuotes(program, key_format)
+        entries, encode, quotes = (
+            store.entries,
+            KeyEncoder(key_format),
+            KeyQuotes(program, key_format, task.faults.application),
+        )
         check = SpellingCheck(node, [stream.key_format if chosen is None else key_format, key_format])
 
         def operate(rows: RowBatch) -> RowBatch:
@@ -152,7 +155,6 @@ def join_global(
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)
-                numbers.check(() if key_format.is_binary else results)
                 keys = (
                     list(map(encode, results))
                     if key_format.is_binary
