@@ -393,7 +393,7 @@ def requests(bench, sample, sink, **options):
 
 @path(JSON, KEY_TEXT, is_by_key=True)
 def search(bench, sample):
-    bodies = requests(bench, sample, lambda url: connectors.search(url, key_ignore=False))
+    bodies = requests(bench, sample, connectors.search, key_ignore=False)
     lines, documents = map(from_json, b"".join(bodies).splitlines()), {}
     for line in lines:
         ((verb, target),) = line.items()

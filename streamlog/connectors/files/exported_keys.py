@@ -7,6 +7,7 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Any
 
+from streamlog.connectors.running.replaced_rows import has_keys
 from streamlog.connectors.running.schema_headers import has_binary_key, key_spellings
 from streamlog.files.change_headers import is_change
 from streamlog.record import Record
@@ -20,7 +21,7 @@ UNDECIDED, TEXT, BASE64 = "undecided", "text", "base64"
 
 def needs_keys(records: list[Record], keyed_by_fields: Container[str]) -> bool:
     """Return whether a record has a key that its value does not repeat, given the topics that always repeat it."""
-    return any(
+    return has_keys(records) and any(
         record.key is not None and record.topic not in keyed_by_fields and not _has_key_in_value(record)
         for record in records
     )
@@ -28,7 +29,7 @@ def needs_keys(records: list[Record], keyed_by_fields: Container[str]) -> bool:
 
 def key_form(records: list[Record]) -> str:
     """Return the form for an output whose first keys are those of these records."""
-    if all(record.key is None for record in records):
+    if not has_keys(records):
         return UNDECIDED
     return BASE64 if any(map(has_binary_key, records)) else TEXT
 

@@ -42,6 +42,7 @@ from streamlog.connectors.files.output_formats import Layout
 from streamlog.connectors.files.own_files import OwnFiles
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.replaced_rows import has_keys
 from streamlog.connectors.running.sink import BatchLimits, CurrentRows, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError
@@ -203,7 +204,7 @@ class LakeSink(Sink):
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         files, columns = self._prepared(records, list(positions))
-        is_checked = not self.appends and any(record.key is not None for record in records)
+        is_checked = not self.appends and has_keys(records)
         for place, offset in positions.items():
             self._write(LakePosition(place, offset, columns=columns[_topic(place)]), files[place], is_checked)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -43,9 +44,9 @@ class ReplacedRows:
 
     def check(self, records: list[Record], originals: list[Record]) -> None:
         """Raise `ConnectorError` if a record would replace another, and nothing says that its topic is a table."""
-        if not self._sink.may_replace_events:
+        if not self._sink.may_replace_events or not has_keys(records):
             return
-        topics = {original.topic for original in originals if original.key is not None or original.headers}
+        topics = {original.topic for original in originals}
         for topic in topics - self._is_table.keys():
             self._is_table[topic] = _holds_updates(self._cluster, topic)
         pairs = zip(records, originals, strict=True)
@@ -104,6 +105,11 @@ class ReplacedRows:
         self._index = None
         self._ends = {}
         self._is_table = {}
+
+
+def has_keys(records: list[Record]) -> bool:
+    """Return whether any record has a key. This is faster than a generator."""
+    return list(map(attrgetter("key"), records)).count(None) < len(records)
 
 
 def row_id(record: Record, fields: list[str]) -> bytes | None:

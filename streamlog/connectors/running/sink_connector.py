@@ -463,7 +463,9 @@ class SinkConnector(Connector):
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
         own = records_for(self._group_id, records)
         self._own_count = len(own)
-        self._recreated.check(map(attrgetter("topic"), own), will_write=True)
+        self._recreated.check(
+            map(attrgetter("topic"), own if len(self.topics) > 1 else own[:1]), will_write=True
+        )
         self._conversion.start_batch(own)
         if self._start_batch is not None:
             self._start_batch(own)

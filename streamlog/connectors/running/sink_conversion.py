@@ -129,13 +129,12 @@ class SinkConversion:
     def identities(self, records: list[Record]) -> list[bytes | None]:
         """Return a value for each record's key that is equal for all its spellings."""
         keys = [record.key for record in records]
-        if not any(
-            key and (key[0] in b'\0{"' or record.headers) for key, record in zip(keys, records, strict=True)
-        ):
+        has_schemas = self._registry_url or may_have_schemas(self._cluster)
+        if not has_schemas and not any(key and key[0] in b'{"' for key in keys):
             return keys
         decoded = originals = [msgspec.structs.replace(record, value=None) for record in records]
         indexes = {id(record): at for at, record in enumerate(originals)}
-        if self._registry_url or may_have_schemas(self._cluster):
+        if has_schemas:
             decoded, originals = self._without_schemas(originals, "json", [])
         for record, original in zip(self._key_layouts.aligned(decoded), originals, strict=True):
             keys[indexes[id(original)]] = None if record.key is None else plain_key(record, is_canonical=True)
@@ -228,7 +227,7 @@ def _each(
 def _in_utf8(records: list[Record]) -> list[Record]:
     """Escape the bytes of values that are not UTF-8, as SQL shows them. JSON with such bytes remains JSON."""
     with suppress(UnicodeDecodeError, TypeError):  # a transform may have returned a string
-        b"\n".join([record.value or b"" for record in records]).decode()
+        b"\n".join(filter(None, map(attrgetter("value"), records))).decode()
         return records
     return [
         msgspec.structs.replace(record, value=_escaped(record.value))

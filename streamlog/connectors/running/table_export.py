@@ -15,6 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,6 +25,7 @@ from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.databases.entries import table_of
 from streamlog.connectors.running.key_index import Entry, KeyIndex, entry_for
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.replaced_rows import has_keys
 from streamlog.connectors.running.schema_headers import OPERATION
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError
@@ -87,14 +90,15 @@ class TableExport:
         Raises:
             ConnectorError: The batch changes a row, and the files cannot be replaced.
         """
-        others = [record for record in polled if record.topic not in self._tables]
-        self._tables |= {record.topic for record in others if record.headers and is_change(record.headers)}
-        keyed = {record.topic for record in others if record.key is not None} - self._tables
-        self._tables.update(filter(self._sink.is_table, keyed))
+        if has_keys(polled) or None in map(attrgetter("value"), polled):  # otherwise nothing can change a row
+            runs = groupby(polled, attrgetter("topic", "headers"))
+            self._tables |= {topic for (topic, headers), _ in runs if is_change(headers)}
+            keyed = {record.topic for record in polled if record.key is not None} - self._tables
+            self._tables.update(filter(self._sink.is_table, keyed))
         by_partition: dict[TopicPartition, list[Record]] = {}
-        for record in polled if self._tables else ():
-            if record.topic in self._tables:
-                by_partition.setdefault(TopicPartition(record.topic, record.partition), []).append(record)
+        for place, run in groupby(polled if self._tables else (), attrgetter("topic", "partition")):
+            if place[0] in self._tables:
+                by_partition.setdefault(TopicPartition(*place), []).extend(run)
         operations: dict[int, str] = {}
         for tp, records in by_partition.items():
             self._load(tp.topic)

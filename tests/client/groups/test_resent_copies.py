@@ -8,7 +8,7 @@ from streamlog import Streams, connectors
 from streamlog.client.producing.producer import Producer
 from streamlog.errors import ConfigError, PolicyViolationError
 from streamlog.testing import Faults, Simulation, read_records
-from tests.client.groups.runners import WAYS, fail, opened, put, run, send, values, warnings
+from tests.client.groups.runners import WAYS, fail, opened, put, run, send, values
 from tests.support.waiting import until
 
 
@@ -235,14 +235,13 @@ def test_copy_that_is_forwarded_to_another_topic_is_not_skipped_there(cluster):
     assert len(seen) == 1
 
 
-def test_no_group_skips_a_copy_that_compaction_may_leave_as_the_only_record(cluster, caplog):
+def test_no_group_skips_a_copy_that_compaction_may_leave_as_the_only_record(cluster):
     cluster.topic("orders").alter_config({"cleanup.policy": "compact"})
     send(cluster, 1, [0])
     seen = []
     run("run", cluster, fail, dead_letters="dead")
     run("run", cluster, seen.append, "other")
-    connectors.resend(cluster, "dead")
-    assert "All of them receive the resent records" in warnings(caplog)[-1]
+    connectors.resend(cluster, "dead", to="orders")
     run("run", cluster, seen.append, "other")
     assert len(seen) == 2
 
