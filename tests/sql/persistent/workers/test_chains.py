@@ -323,15 +323,15 @@ def test_open_windows_survive_the_termination_of_all_writers(driven):
     assert written(cluster) == 540
 
 
-def test_writer_that_may_not_be_described_is_logged(stopped, monkeypatch, caplog):
+def test_writer_that_may_not_be_described_stops_its_reader(stopped, monkeypatch):
     def deny(group, partitions):
         raise GroupAuthorizationError("not allowed")
 
     monkeypatch.setattr(writers, "committed_with_metadata", deny)
     cluster = stopped(FINAL)
     send(cluster, "web", 0, 600)
-    assert total(cluster) == 540
-    assert f"cannot wait for query {WEB}" in caplog.text
+    with pytest.raises(GroupAuthorizationError, match=f"must wait for query {WEB}.*Allow Describe"):
+        total(cluster)
 
 
 def test_queries_that_no_window_follows_have_no_links(stopped):
