@@ -32,7 +32,7 @@ from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
-from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
+from streamlog.connectors.running.connector import FAILED, FINISHED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
 from streamlog.connectors.running.destination import create_topic
 from streamlog.connectors.running.options import Options, parsed
@@ -69,7 +69,7 @@ class Status(msgspec.Struct, frozen=True):
         error: The error that caused the current retry or failure, if any.
         topics: The topics that a source writes to or a sink reads from.
         details: The result of the source's or sink's optional `details()` method, a dict of JSON values.
-            The file source lists the files and lines that it has skipped under `"skipped"`.
+            The file source lists the files that it has skipped under `"skipped"`.
         missed: The number of records that were deleted from a sink's topics before it read them.
     """
 
@@ -298,7 +298,7 @@ class Worker:
                 that runs the connector, and fails if that process runs it indefinitely.
 
         Raises:
-            ConnectorError: A connector failed. This is raised after the others have ended.
+            ConnectorError: A connector failed, or skipped a file. This is raised after the others have ended.
         """
         if stop_at_end:
             self.end()
@@ -355,9 +355,12 @@ class Worker:
         }
 
     def check(self) -> None:
-        """Raise `ConnectorError` if any connector has failed."""
+        """Raise `ConnectorError` if any connector has failed, or a file source has finished without a file."""
         for failure in self.failures.values():
             raise failure
+        for connector in self._connectors.values():
+            if connector.state == FINISHED and isinstance(connector.subject, FileSource):
+                connector.subject.check_complete()
 
     def close(self) -> None:
         """Stop each connector after its current batch, and wait for all of them.

@@ -1,6 +1,6 @@
 """The type that a CSV column has over all the files of a topic.
 
-    undecided: blanks --> null markers --> one boolean word, or ambiguous dates
+    undecided: blanks --> null markers --> one boolean word, or stored dates that lack an order
     decided:   text, or a type that can widen
 
 Each file's record headers give the state after that file (see `column_types`), so the topic is the only storage.
@@ -8,7 +8,8 @@ Each file's record headers give the state after that file (see `column_types`), 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from streamlog.files.column_types import DATES, MISFIT, TEXT, UNDECIDED, ColumnTypes, is_spec
@@ -99,6 +100,16 @@ class ColumnStates:
         self.marks_all = marks_all
         self._stored = stored
         self._states: dict[str, ColumnState] = {}
+
+    @contextmanager
+    def undone_on_error(self) -> Iterator[None]:
+        """Restore the states if the block raises, because its rows are then not written."""
+        before = dict(self._states)
+        try:
+            yield
+        except Exception:
+            self._states = before
+            raise
 
     def __getitem__(self, name: str) -> ColumnState:
         if name not in self._states:

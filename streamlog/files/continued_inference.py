@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import filterfalse
 from typing import Final
 
@@ -40,20 +40,19 @@ from streamlog.values.numbers import FLOAT_DIGITS
 
 _PLAIN_INTEGER: Final = re.compile(r"[0-9]*")
 _AMBIGUOUS_NUMBERS: Final = Column("string", unit="numbers")
-"""A file's numbers that remain strings. They do not make the column text, and no other file shows their decimal mark."""
+"""In a stored position, numbers that were kept as strings. They do not make the topic's column text."""
 
 
 def inference_for(
     columns: dict[str, Column],
     delimiter: str,
     options: CsvOptions,
-    warn: Callable[[str, str], object],
     is_past_sample: bool = False,
 ) -> Inference:
     """Return the inference for a file's next batch. `is_past_sample` is true after the first MiB of a read."""
     if options.states is None:
-        return Inference(columns, delimiter, options, warn)
-    return ContinuedInference(columns, delimiter, options, warn, options.states, is_past_sample)
+        return Inference(columns, delimiter, options)
+    return ContinuedInference(columns, delimiter, options, options.states, is_past_sample)
 
 
 class ContinuedInference(Inference):
@@ -64,11 +63,10 @@ class ContinuedInference(Inference):
         columns: dict[str, Column],
         delimiter: str,
         options: CsvOptions,
-        warn: Callable[[str, str], object],
         states: ColumnStates,
         is_past_sample: bool,
     ) -> None:
-        super().__init__(columns, delimiter, options, warn)
+        super().__init__(columns, delimiter, options)
         self._states = states
         self._is_past_sample = is_past_sample
         self._header_columns: dict[str, Column] = {}
@@ -130,9 +128,7 @@ class ContinuedInference(Inference):
     def _finish(self, name: str, cells: Sequence[str], has_misfits: bool) -> None:
         """Combine a column's inferred type with that of the topic, and choose its entries in the header."""
         earlier = self._states[name]
-        is_unread = self._ambiguous.get(name) == "number" or self.columns[name] == _AMBIGUOUS_NUMBERS
-        if is_unread and not earlier.is_decided:
-            self.columns[name] = _AMBIGUOUS_NUMBERS
+        if self.columns[name] == _AMBIGUOUS_NUMBERS and not earlier.is_decided:
             self._marks[name] = MISFIT
             return
         own = self._own_state(name, cells)
@@ -166,8 +162,6 @@ class ContinuedInference(Inference):
     def _own_state(self, name: str, cells: Sequence[str]) -> ColumnState:
         """Return the state that the batch alone gives a column."""
         column = self.columns[name]
-        if (kind := self._ambiguous.get(name, "")) in DATES:
-            return ColumnState(kind)
         first = next(filterfalse(is_missing, cells), None)
         if first is None or not column.kind:
             return NULL_MARKERS if any(cells) else BLANKS

@@ -2,12 +2,12 @@
 
 The first batch in which a column has values decides its family: numbers, dates, times, booleans or strings.
 A column is typed only if all of those values fit. Later batches can widen the type within the family. A later
-cell that does not fit is reported, and is a string in its own record.
+cell that does not fit is a string in its own record.
 
 A column such as `1.234` or `01/02/2024` can be read in two ways. It is settled by, in this order: an option,
 another cell of the column, the other columns of the file, and then earlier files for dates, or the convention that
-goes with the delimiter for numbers. If none of these applies, the column remains a string and a warning names the
-option.
+goes with the delimiter for numbers. If none of these applies, the file cannot be read, and the error names
+the option.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import filterfalse, islice
 from shlex import quote
 from typing import Final, NamedTuple
 
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.cell_masks import masks_of
 from streamlog.files.column_types import (
     BOOLEANS,
@@ -29,32 +30,26 @@ from streamlog.files.column_types import (
     DECIMAL_MARKS,
     NUMBERS,
     TEXT_KINDS,
-    converter,
     encoded_header,
     is_missing,
 )
-from streamlog.files.csv_cells import escaped_cell
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
 from streamlog.files.number_cells import is_identifier, parse_number
-from streamlog.runtime.clock import SystemClock
 from streamlog.values.inference import INTEGERS, LONG, common_kind
-from streamlog.values.times import epoch_ms, parse_date, parse_time, parse_timestamp
+from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 _SAMPLE_CELLS: Final = 30
 _DECIMAL_DIGITS_MAX: Final = 38
 _PYTHON_NUMBER: Final = re.compile(r"\s*[+-]?[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\s*")
-_QUANTITY: Final = re.compile(r"-?[0-9][0-9.,]*\s?([^\W\d_]{1,4}|°[CF]?)")
 _SHORT_DASHED: Final = re.compile(r"\s*\d\d-\d\d-\d\d(?!\d)")
-_DATE_NAME: Final = re.compile(r"dat(?:e|um)|(?<![a-z])(?:day|at|on|timestamp)$", re.IGNORECASE)
-_SERIAL_DATE: Final = re.compile(r"[2-5][0-9]{4}(?:[.,][0-9]+)?")
-"""The days from 1954 to 2064, counted from 1900."""
 _VERSION_NAME: Final = re.compile(r"(?:(?<![A-Za-z])(?i:ver|version|firmware|revision)|Version)$")
 _IP_ADDRESS: Final = re.compile(r"[0-9]{1,3}(?:\.(?:1[0-9][0-9]|2[0-4][0-9]|25[0-5]|[0-9]{1,2})){3}")
 _DOTTED: Final = re.compile(r"\s*\d\d?\.")
-_FULL_YEAR: Final = re.compile(r"[0-9]{4}")
-_BIRTH_NAME: Final = re.compile(r"birth|geburt|(?<![a-z])(?:born|dob)(?![a-z])", re.IGNORECASE)
-_DECADE_MS: Final = 3_653 * 86_400_000
 FAMILIES: Final = {**dict.fromkeys(NUMBERS, "number"), **dict.fromkeys(DATES, "date")}
+
+
+class AmbiguousDates(UnsupportedOperationError):
+    """A file does not show its order of day and month, which a later file of its topic may do."""
 
 
 class Column(NamedTuple):
@@ -108,40 +103,28 @@ class Inference:
         columns: The current type of each column, by name.
     """
 
-    def __init__(
-        self,
-        columns: dict[str, Column],
-        delimiter: str,
-        options: CsvOptions,
-        warn: Callable[[str, str], object],
-    ) -> None:
-        """Continue from `columns`. `warn` is called with a key that identifies the problem, and a message."""
+    def __init__(self, columns: dict[str, Column], delimiter: str, options: CsvOptions) -> None:
+        """Continue from `columns`."""
         self.columns = columns
         self._delimiter = delimiter
         self._options = options
-        self._warn = warn
         self._kind_of = options.declared_kind or (lambda name: "any")
         self._inherited: dict[str, str] = {}
         """The kind that other files have given each column which has none in this file yet."""
         self._text_columns: set[str] = set()
-        """The columns that other files have made text, so that no warning about their cells applies."""
-        self._ambiguous: dict[str, str] = {}
-        """For each column that is a string only for lack of a spelling, "number" or its kind of date."""
+        """The columns that other files have made text, so that their spelling does not matter."""
         given = {name.casefold(): Column.parse(spec) for name, spec in (options.types or {}).items()}
         self._declared = {
             name: column for name in columns if (column := given.get(name.casefold(), given.get(ALL_COLUMNS)))
         }
-        known = {ALL_COLUMNS, *map(str.casefold, columns)}
-        for name in options.types or ():
-            if name.casefold() not in known:
-                warn(
-                    f"unknown {name}", f"has no column {name!r} for --types; it has {', '.join(columns):.200}"
-                )
 
     def row_types(self, columns: Sequence[Sequence[str]]) -> list[bytes | None]:
         """Update the types from the cells of each column, and return each row's header value.
 
         The value is None for a row whose columns are all strings.
+
+        Raises:
+            UnsupportedOperationError: The date order or the decimal mark of a column is unknown.
         """
         cells = dict(zip(self.columns, columns, strict=True))
         strings: dict[int, set[str]] = {}
@@ -153,17 +136,6 @@ class Inference:
         for index, names in strings.items():
             types[index] = self._header(names)
         return types
-
-    def check_escapes(self, columns: Sequence[Sequence[str]]) -> None:
-        """Warn of cells to which an export has added an apostrophe. They look like those that had one."""
-        for name, cells in zip(self.columns, columns, strict=True):
-            if name not in self._declared and (cell := escaped_cell(cells)):
-                self._warn(
-                    f"escaped {name}",
-                    f"has {cell!r:.40} in column {name!r}, and the apostrophe that exports add for spreadsheets is "
-                    "kept; export it again with --no-escape-formulas (escape_formulas=False) or as JSON, or use "
-                    f"--types {quote(f'{name}=string')} to confirm",
-                )
 
     def _header(self, strings: set[str]) -> bytes | None:
         specs = {
@@ -178,7 +150,6 @@ class Inference:
         families: dict[str, str] = {}
         masks: dict[str, Sequence[Hashable]] = {}
         values: dict[str, list[str]] = {}
-        missing: dict[str, str] = {}
         for name, cells in batch.items():
             column = self._declared.get(name, self.columns[name])
             family = FAMILIES.get(column.kind, column.kind) or self._family(name, cells)
@@ -191,7 +162,6 @@ class Inference:
             examples = dict(zip(masks[name], cells, strict=True)).values()
             families[name] = family
             values[name] = list(filterfalse(is_missing, examples))
-            missing[name] = next(filter(str.strip, filter(is_missing, examples)), "")
             if not column.kind and name not in self._inherited and _are_codes(family, values[name]):
                 self.columns[name] = _STRING
                 del families[name]
@@ -208,16 +178,12 @@ class Inference:
                 pairs = list(zip(masks[name], batch[name], strict=True))
                 unfit_masks = {mask for mask, cell in pairs if cell in unfit}
                 misfits[name] = {cell for mask, cell in pairs if mask in unfit_masks}
-            if self.columns[name].kind in DATES and name not in (*self._declared, *self._text_columns):
-                self._check_centuries(name, values[name])
-        for name, cell in missing.items():
-            if cell and self.columns[name] != _STRING and name not in self._text_columns:
-                self._warn(missing_problem(cell), f"has {cell!r} in column {name!r}, which is read as null")
-        self._check_decimal_marks(values, misfits)
+        if self._delimiter == ",":
+            self._check_decimal_marks(values, misfits)
         return misfits
 
     def _check_decimal_marks(self, values: Mapping[str, list[str]], misfits: Mapping[str, set[str]]) -> None:
-        """Warn if one column has a decimal comma and another a decimal point. "3,10" may then be a list."""
+        """Raise if one column has a decimal comma and another a decimal point. "3,10" may then be a list."""
         examples: dict[str, list[tuple[str, str]]] = {mark: [] for mark in DECIMAL_MARKS}
         for name, cells in values.items():
             column = self.columns[name]
@@ -232,12 +198,10 @@ class Inference:
                 examples[mark] += [(name, cell) for cell in islice(fractions, 1)]
         for name, cell in examples[","] if examples["."] else ():
             other_name, other_cell = examples["."][0]
-            self._warn(
-                f"marks {name}",
-                f"has {cell!r:.40} in column {name!r}, which is read with a decimal comma, but {other_cell!r:.40} in "
-                f"column {other_name!r}, which is read with a decimal point; import it into a new topic with "
-                f"--types {quote(f'{name}=string')} to keep the text, or use "
-                f"--types {quote(f'{name}=double')} to confirm",
+            raise UnsupportedOperationError(
+                f"has {cell!r:.40} with a comma in column {name!r}, but {other_cell!r:.40} with a decimal point in "
+                f"column {other_name!r}; use --types {quote(f'{name}=string')} to keep the text, or "
+                f"--types {quote(f'{name}=double')} to read numbers"
             )
 
     def _family(self, name: str, cells: Sequence[str]) -> str:
@@ -253,59 +217,8 @@ class Inference:
             return "string"  # 192.168.100.200 is also a number with digit groups
         counts = Counter(filter(None, map(family_of, sample)))
         family, count = counts.most_common(1)[0] if counts else ("string", 0)
-        if count * 2 < len(sample):
-            units = {found and found[1] for found in map(_QUANTITY.fullmatch, sample)}
-            if len(units) == 1 and None not in units and len(sample) > 1:
-                self._warn_of(name, f"with units, such as {sample[0]!r:.40}, which is read as strings")
-            return "string"
-        if family == "number" and self._are_versions(name, cells):
-            return "string"
-        if _DATE_NAME.search(name) and all(map(_SERIAL_DATE.fullmatch, sample)):
-            self._warn_of(
-                name,
-                f"with numbers such as {sample[0]!r:.40}, which may be a spreadsheet's serial dates; if so, "
-                "format the column as dates and export it again",
-            )
-        return family
-
-    def _are_versions(self, name: str, cells: Sequence[str]) -> bool:
-        """Return whether a column of numbers holds versions, for which 1.10 is not 1.1. Warn if it might."""
-        if _VERSION_NAME.search(name) and (example := next((cell for cell in cells if "." in cell), None)):
-            self._warn_of(
-                name,
-                f"with version numbers such as {example!r:.40}, which remain strings; use "
-                f"--types {quote(f'{name}=double')} to read them as numbers",
-            )
-            return True
-        distinct = set(cells)
-        for cell in sorted(cell for cell in distinct if cell.endswith(".10")):
-            if cell[:-1] in distinct or f"{cell[:-2]}9" in distinct:
-                self._warn_of(
-                    name,
-                    f"in which {cell!r:.40} is read as the number {cell[:-1]:.40}; if it holds versions or codes, "
-                    f"use --types {quote(f'{name}=string')}",
-                )
-                break
-        return False
-
-    def _check_centuries(self, name: str, cells: list[str]) -> None:
-        """Warn if a two-digit year gives a birth in the future, or a distant date among others of the 1900s."""
-        order = self.columns[name].spelling
-        short = filterfalse(_FULL_YEAR.search, cells)
-        dates = {
-            found.replace(tzinfo=None): cell for cell in short if (found := parse_timestamp(cell, order))
-        }
-        if not dates:
-            return
-        latest = max(dates)
-        ahead_ms = epoch_ms(latest) - SystemClock().wall_ms()
-        if (ahead_ms > 0 and _BIRTH_NAME.search(name)) or (ahead_ms > _DECADE_MS and min(dates).year < 2000):
-            self._warn(
-                f"century {name}",
-                f"has {dates[latest]!r:.40} in column {name!r}, which is read as a date in {latest.year}; export it "
-                "with four-digit years and import that into a new topic, or use "
-                f"--types {quote(f'{name}={self.columns[name].kind}')} to confirm",
-            )
+        is_version = family == "number" and _VERSION_NAME.search(name) and any("." in cell for cell in cells)
+        return "string" if count * 2 < len(sample) or is_version else family
 
     # -- spellings -------------------------------------------------------------------------------------------
 
@@ -324,37 +237,30 @@ class Inference:
         return ""
 
     def _settle(self, name: str, family: str, cells: list[str], others: Iterable[str | None]) -> str | None:
-        """Choose a spelling for an ambiguous column. Warn and return None if there is no basis for it."""
+        """Choose a spelling for an ambiguous column. Return None if it needs none, because it is text in any."""
         evidence = set(others).intersection(DECIMAL_MARKS if family == "number" else DATE_ORDERS)
         if len(evidence) == 1:
             return evidence.pop()
         if family == "date":
             if not evidence and self._options.earlier_order and (order := self._options.earlier_order(name)):
                 return order
-            example = next(cell for cell in cells if not parse_timestamp(cell, ""))
-            self._warn_of(
-                name,
-                f"with ambiguous dates such as {example!r:.40}, which remain strings; use --date-order dmy or "
-                "--date-order mdy",
-            )
+        elif self._delimiter != ";" and not any("," in cell for cell in cells):
+            return "."
+        has_type = self.columns[name].kind or name in (*self._declared, *self._inherited)
+        _, misfits = _read(family, Column(), "dmy" if family == "date" else ".", cells)
+        if name in self._text_columns or (misfits and not has_type and self._kind_of(name) == "any"):
             return None
-        example = next(cell for cell in cells if _marks(cell) == DECIMAL_MARKS)
-        has_comma = any("," in cell for cell in cells)
-        if self._delimiter == "," and not has_comma:
-            return "."
-        if self._delimiter == "," or (self._delimiter != ";" and not has_comma):
-            self._warn_of(
-                name,
-                f"with ambiguous numbers such as {example!r:.40}, read with a decimal point; use --decimal , if "
-                "the decimal mark is a comma, or --decimal . to confirm",
+        if family == "date":
+            example = next(cell for cell in cells if not parse_timestamp(cell, ""))
+            raise AmbiguousDates(
+                f"has ambiguous dates such as {example!r:.40} in column {name!r}; use --date-order dmy or "
+                "--date-order mdy (date_order=)"
             )
-            return "."
-        self._warn_of(
-            name,
-            f"with ambiguous numbers such as {example!r:.40}, which remain strings; use --decimal , or "
-            "--decimal . to name the decimal mark",
+        example = next(cell for cell in cells if _marks(cell) == DECIMAL_MARKS)
+        raise UnsupportedOperationError(
+            f"has ambiguous numbers such as {example!r:.40} in column {name!r}; name the decimal mark with "
+            "--decimal , or --decimal . (decimal=)"
         )
-        return None
 
     # -- checking cells --------------------------------------------------------------------------------------
 
@@ -362,52 +268,22 @@ class Inference:
         """Update the type of a column, and return the cells that must be strings in their records."""
         before = self.columns[name]
         declared = self._declared.get(name)
-        # A class converts or rejects each cell that does not fit, so the others keep their type.
-        has_class = self._kind_of(name) != "any"
         if declared is not None:
+            # The type also applies to the cells that do not fit it, which converters return unchanged.
             spelling = "." if family == "number" and spelling == "" and _has_units(cells) else spelling
-            self.columns[name] = column = Column(declared.kind, spelling or "")
-            misfits = _unconvertible(column, cells, is_ambiguous=spelling is None)
-        elif name in self._inherited:
-            column, misfits = self._fit_inherited(name, family, spelling, cells)
-        elif spelling is None and not before.kind:
-            self.columns[name] = _STRING
-            column, misfits = _read(family, before, "dmy" if family == "date" else ".", cells)
-            if not misfits:
-                self._ambiguous[name] = column.kind if family == "date" else family
+            self.columns[name] = Column(declared.kind, spelling or "")
             return []
-        else:
-            column, misfits = _read(family, before, spelling, cells)
-            if misfits and not before.kind and not has_class:
-                self.columns[name] = _STRING
-                reason = f"is not a {family} like its other values"
-                effect = "convert the others"
-                number = parse_number(misfits[0], spelling or ".") if family == "number" else None
-                if number is not None and column.unit not in ("", number.unit):
-                    reason = f"is not in {column.unit} like its other values"
-                    effect = "mix the units"
-                self._warn_of(
-                    name,
-                    f"that is read as strings because {misfits[0]!r:.40} {reason}; use "
-                    f"--types {quote(f'{name}={column.kind}')} to {effect}, or "
-                    f"--types {quote(f'{name}=string')} to confirm",
-                )
-                return []
-            self.columns[name] = column
-        if column.unit == "%" != before.unit:
-            self._warn_of(name, "with percentages, which are read as fractions: 5% is 0.05")
-        if misfits and spelling is not None and not has_class and name not in self._text_columns:
-            self._warn(
-                f"misfit {name}",
-                f"has {misfits[0]!r:.40} in the {column.kind} column {name!r}; cells that do not fit remain "
-                f"strings. Use --types {quote(f'{name}=string')} to read the whole column as strings",
-            )
-        # A declared type also applies to the cells that do not fit it, which converters return unchanged.
-        return [] if declared is not None and spelling is not None else misfits
+        if name in self._inherited:
+            return self._fit_inherited(name, family, spelling, cells)
+        column, misfits = _read(family, before, spelling, cells)
+        # A class converts or rejects each cell that does not fit, so the others keep their type.
+        if not before.kind and (spelling is None or (misfits and self._kind_of(name) == "any")):
+            self.columns[name] = _STRING
+            return []
+        self.columns[name] = column
+        return misfits
 
-    def _fit_inherited(
-        self, name: str, family: str, spelling: str | None, cells: list[str]
-    ) -> tuple[Column, list[str]]:
+    def _fit_inherited(self, name: str, family: str, spelling: str | None, cells: list[str]) -> list[str]:
         """Read a file's first values of a column in the family that other files have given it."""
         start = Column()
         if family == "number":
@@ -418,16 +294,7 @@ class Inference:
         column, misfits = _read(family, start, spelling, cells)
         if len(misfits) < len(cells):
             self.columns[name] = column
-        return column._replace(kind=self._inherited[name]), misfits
-
-    def _warn_of(self, name: str, problem: str) -> None:
-        if name not in self._text_columns:
-            self._warn(f"column {name}", f"has a column {name!r} {problem}")
-
-
-def missing_problem(marker: str) -> str:
-    """Return the key of the warning that a marker is read as null."""
-    return f"missing {marker}"
+        return misfits
 
 
 def _spread(cells: Sequence[str]) -> Sequence[str]:
@@ -477,16 +344,6 @@ def _date_order(cells: list[str]) -> str | None:
 def _has_units(cells: list[str]) -> bool:
     """Return whether some numbers need more than Python's syntax, such as a currency or digit groups."""
     return any(parse_number(cell, ".") for cell in filterfalse(_PYTHON_NUMBER.fullmatch, cells))
-
-
-def _unconvertible(column: Column, cells: list[str], is_ambiguous: bool) -> list[str]:
-    """Return the cells that cannot be converted to a declared type."""
-    convert = converter(column.spec)
-    return [
-        cell
-        for cell in cells
-        if type(convert(cell)) is str or (is_ambiguous and _marks(cell) == DECIMAL_MARKS)
-    ]
 
 
 def _read(family: str, before: Column, spelling: str | None, cells: list[str]) -> tuple[Column, list[str]]:

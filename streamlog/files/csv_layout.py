@@ -4,7 +4,7 @@
     Orders of May        titles and export details above the table are skipped
     id;city;price        the header, unless it has numbers or dates wherever the rows below it do
 
-A first row of years (`country,2023,2024`) is a header. Every uncertain decision is reported.
+A first row of years (`country,2023,2024`) is a header.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
-from itertools import chain
 from typing import Final, NamedTuple
 
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import MISSING
 from streamlog.files.csv_inference import family_of
 from streamlog.files.csv_options import DELIMITERS, CsvOptions
@@ -26,16 +26,9 @@ _NEARBY_ROWS: Final = 20
 """The number of rows that a possible header is compared with."""
 _SEP_LINE: Final = re.compile(r'sep=([^"\r\x80-\U0010ffff])\s*', re.IGNORECASE)
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
-_ADDRESS: Final = re.compile(r"\S+@\S+\.\w+|https?://\S+")
-_TOTAL: Final = re.compile(
-    r"(?:\S.{0,40} |sub-?)?totals?:?|total .{1,20}|sum:?|(?:zwischen|end)?summe:?|(?:ins)?gesamt\w*:?",
-    re.IGNORECASE,
-)
-_FOOTER_ROWS: Final = 5
-"""The number of last rows that can be totals, since notes may follow them."""
 
 Table = Sequence[list[str]]
-Warn = Callable[[str], object]
+Note = Callable[[str], object]
 
 
 class Layout(NamedTuple):
@@ -47,53 +40,48 @@ class Layout(NamedTuple):
     """Whether rows end in a bare carriage return."""
 
 
-def detect_layout(head: Sequence[str], options: CsvOptions, warn: Warn) -> tuple[Layout, int]:
+def detect_layout(head: Sequence[str], options: CsvOptions, note: Note) -> tuple[Layout, int]:
     """Return the layout of a file that starts with the rows `head`, and the index of its first data row."""
     sep_line = _SEP_LINE.fullmatch(head[0])
     first = 0 if sep_line is None else 1
     delimiters = options.delimiter or (DELIMITERS if sep_line is None else sep_line[1])
     tables = {
-        delimiter: split_cells(head[first:], delimiter)[0]
+        delimiter: split_cells(head[first:], delimiter)
         for delimiter in delimiters
         if len(delimiters) == 1 or any(delimiter in row for row in head)
-    } or {",": split_cells(head[first:], ",")[0]}
-    delimiter, table = max(tables.items(), key=lambda item: _commonest_width(item[1])[1])
+    } or {",": split_cells(head[first:], ",")}
+    delimiter, (table, malformed) = max(tables.items(), key=lambda item: _regular_rows(*item[1]))
     if not any(map(any, table)):
         return Layout(delimiter, list(options.columns or ["value"])), first
     is_given = options.header is False or options.skip_rows is not None
     start = 0 if is_given else _header_after_summary(table) or _table_start(table)
     has_header = options.header
     if has_header is None:
-        has_header = _is_header(table[start], table[start + 1 :], options, warn)
+        has_header = _is_header(table[start], table[start + 1 :], options, note)
     if has_header:
-        names = _names(table[start])
+        if start in malformed:
+            raise UnsupportedOperationError(f"has broken quotes in its header {head[first + start]!r:.80}")
+        # The last columns need no names, if the header has their cells.
+        names = _names(table[start], max(map(_used_width, table[start:])))
     else:
         width = max(map(_used_width, table))
         start = next((index for index in range(start) if len(table[index]) >= width), start)
         names = _names([f"column_{number}" for number in range(1, width + 1)])
     if skipped := [cells for cells in table[:start] if sum(map(bool, cells)) > 1]:
-        warn(
+        note(
             f"has rows above its table that were skipped, such as {delimiter.join(skipped[0])!r:.80}; use "
             "--skip-rows to choose where the table starts"
         )
     if options.columns is not None:
         if len(options.columns) != len(names):
-            warn(f"has {len(names)} columns, but --columns names {len(options.columns)}")
+            note(f"has {len(names)} columns, but --columns names {len(options.columns)}")
         names = _names([*options.columns, *names[len(options.columns) :]])
     return Layout(delimiter, names), first + start + has_header
 
 
-def totals_row(table: Table) -> int | None:
-    """Return the index of a row at either end of some data rows that seems to hold totals, or None."""
-    indexes = range(len(table))
-    for index in chain(reversed(indexes[-_FOOTER_ROWS:]), indexes[:1]):
-        label, *others = filter(None, table[index])
-        if others and _TOTAL.fullmatch(label.strip()):
-            return index
-    is_unlabeled = len(table) > 2 and not table[-1][0] and all(cells[0] for cells in table[:-1])
-    if is_unlabeled and all(family_of(cell) == "number" for cell in table[-1] if cell):
-        return len(table) - 1
-    return None
+def _regular_rows(table: Table, malformed: set[int]) -> int:
+    """Return the number of rows that speak for a delimiter."""
+    return _commonest_width([cells for index, cells in enumerate(table) if index not in malformed])[1]
 
 
 def _commonest_width(table: Table) -> tuple[int, int]:
@@ -161,7 +149,7 @@ def _column_families(table: Table, width: int) -> list[str | None]:
     return families
 
 
-def _is_header(first: list[str], rest: Table, options: CsvOptions, warn: Warn) -> bool:
+def _is_header(first: list[str], rest: Table, options: CsvOptions, note: Note) -> bool:
     """Return whether the row `first` names the columns of the rows `rest`."""
     if options.columns is not None and [name.casefold() for name in _names(first)] == [
         name.casefold() for name in options.columns
@@ -176,16 +164,16 @@ def _is_header(first: list[str], rest: Table, options: CsvOptions, warn: Warn) -
     shown = ", ".join(first)
     if like_data and not _are_labels(first, like_data, rest):
         if options.columns is None:
-            warn(
+            note(
                 f"has no header row, because its first row looks like data ({shown:.80}), so the columns are "
                 "named column_1, column_2, ...; name them with --columns, or use --header-row yes"
             )
         return False
     if options.columns is not None and not like_data:
-        warn(f"has a first row that was read as data ({shown:.80}); if it is a header, use --header-row yes")
+        note(f"has a first row that was read as data ({shown:.80}); if it is a header, use --header-row yes")
         return False
-    if like_data or _resembles_strings(first, rest):
-        warn(
+    if like_data:
+        note(
             f"has a first row that became the column names ({shown:.80}); if it is data, use --header-row no"
         )
     return True
@@ -200,21 +188,11 @@ def _are_labels(first: list[str], indexes: list[int], rest: Table) -> bool:
     return all(map(_YEAR.fullmatch, cells)) and not (below and all(map(_YEAR.fullmatch, below)))
 
 
-def _resembles_strings(first: list[str], rest: Table) -> bool:
-    """Return whether a row has an address, a typed cell or a cell that appears again in its column."""
-    return any(_ADDRESS.fullmatch(cell) or family_of(cell) for cell in first) or any(
-        cell and cell == other
-        for row in rest
-        if row != first
-        for cell, other in zip(first, row, strict=False)
-    )
-
-
-def _names(cells: Sequence[str]) -> list[str]:
-    """Return column names up to the last named column, made unique regardless of case."""
+def _names(cells: Sequence[str], width: int = 1) -> list[str]:
+    """Return column names up to `width` or the last named column, made unique regardless of case."""
     names: dict[str, str] = {}
     repeats: Counter[str] = Counter()
-    for number, cell in enumerate(cells[: _used_width(cells) or 1], 1):
+    for number, cell in enumerate(cells[: max(_used_width(cells), width)], 1):
         name = unique = " ".join(cell.split()) or f"column_{number}"
         while unique.casefold() in names:
             repeats[name.casefold()] += 1

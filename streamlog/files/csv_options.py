@@ -54,7 +54,7 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
     """
     options = CsvOptions(**given)
     for name, value in given.items():
-        if value is not None and format != "csv":
+        if value is not None and format != "csv" and (name != "encoding" or format == "parquet"):
             raise _invalid(name, value, "this option only with format='csv' (--format csv)")
     if options.encoding is not None:
         _check_encoding(options.encoding)
@@ -78,12 +78,9 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
 
 def _check_encoding(encoding: str) -> None:
     try:
-        is_like_ascii = DELIMITERS.encode(encoding) == DELIMITERS.encode()
+        DELIMITERS.encode(encoding)
     except (LookupError, UnicodeError, TypeError):
-        raise _invalid("encoding", encoding, "an encoding such as 'cp1251' or 'gbk'") from None
-    if not is_like_ascii:
-        expected = "an encoding that extends ASCII; UTF-16 is detected by its byte order mark"
-        raise _invalid("encoding", encoding, expected)
+        raise _invalid("encoding", encoding, "an encoding such as 'cp1252' or 'utf-16'") from None
 
 
 def _columns(columns: object) -> list[str]:

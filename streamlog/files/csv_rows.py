@@ -60,34 +60,18 @@ def split_rows(
     return [content[start : end - 1] for start, end in pairwise(ends)], size
 
 
-def split_cells(rows: Sequence[str], delimiter: str) -> tuple[list[list[str]], list[int]]:
-    """Return the cells of each row, and the indexes of the rows that are malformed."""
+def split_cells(rows: Sequence[str], delimiter: str) -> tuple[list[list[str]], set[int]]:
+    """Return the cells of each row, and the indexes of the rows that are malformed. Those ignore their quotes."""
+    csv.field_size_limit(max(csv.field_size_limit(), ROW_BYTES_MAX))  # a reader has no limit of its own
     with suppress(csv.Error):
         table = list(csv.reader(rows, delimiter=delimiter, skipinitialspace=True, strict=True))
         if len(table) == len(rows):
-            return table, []
-    table, malformed = [], []
+            return table, set()
+    table, malformed = [], set()
     for index, row in enumerate(rows):
         try:
-            cells = next(csv.reader([row], delimiter=delimiter, skipinitialspace=True, strict=True))
+            table.append(next(csv.reader([row], delimiter=delimiter, skipinitialspace=True, strict=True)))
         except csv.Error:
-            cells, is_malformed = _lenient_cells(row.rstrip("\r"), delimiter)
-            if is_malformed:
-                malformed.append(index)
-        table.append(cells)
+            table.append(row.split(delimiter))
+            malformed.add(index)
     return table, malformed
-
-
-def _lenient_cells(row: str, delimiter: str) -> tuple[list[str], bool]:
-    """Split a row that `csv` rejects, and return whether it is malformed.
-
-    `csv` also rejects valid rows: cells over 128 KiB and, in Python 3.10, NUL characters.
-    """
-    cell = re.compile(rf' *(?:(")([^"]*(?:""[^"]*)*)("?))?([^{re.escape(delimiter)}]*)')
-    cells, is_malformed, position = [], False, 0
-    while position <= len(row) and (found := cell.match(row, position)):
-        opening, quoted, closing, rest = found.groups("")
-        is_malformed |= opening != closing or bool(opening and rest.strip()) or "\r" in rest
-        cells.append(quoted.replace('""', '"') + rest)
-        position = found.end() + 1
-    return cells, is_malformed

@@ -1,24 +1,25 @@
 """Split JSON input into documents: one per line, indented over several lines, or the elements of an array.
 
-A document spans lines if its first line is the beginning of valid JSON. It ends when its brackets are closed, or
-before a line that is not indented and cannot continue it, so a truncated line does not affect the following
-ones. An array is read completely before it is split. NaN and Infinity count as numbers.
+An array is read completely before it is split. NaN and Infinity count as numbers.
 """
 
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from collections.abc import Callable
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from streamlog.errors import UnsupportedOperationError
+from streamlog.files.bad_rows import BadRow
+from streamlog.files.binary_files import not_utf_8
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.files.json_paths import json_at, summary
 
-_WHITESPACE: Final = b" \t\r\n"
-_STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
+_WHITESPACE: Final = re.compile(r"[ \t\r\n]*")
+_NEXT_LINE: Final = re.compile(rb"\s*\S[^\n]*")
 _MASK: Final = rb"\u0000streamlog "
 """The prefix of the strings that stand for NaN and Infinity while msgspec splits or formats a document."""
 _MASKED: Final = re.compile(rb'"%b(NaN|-?Infinity)"' % re.escape(_MASK))
@@ -33,95 +34,130 @@ class Entries(NamedTuple):
     is_unterminated: bool = False
 
 
-class Documents:
-    """An incremental splitter that finds the JSON documents in a sequence of lines."""
+class Documents(NamedTuple):
+    """The documents at the start of some content."""
 
-    def __init__(self, items: str | None = None) -> None:
-        """Create a splitter.
+    found: list[tuple[int, int, bytes]]
+    """For each, the number of lines before it, its number within its array or else 0, and its text on one line."""
+    bad: list[BadRow]
+    size: int
+    """The number of bytes consumed."""
 
-        Args:
-            items: The path of an array in each document, whose elements replace the document. For a document
-                without it, the methods raise `UnsupportedOperationError`, whose message follows the file's name.
-        """
-        self._items = items
-        self._open: list[bytes] = []
-        self._depth = 0
-        self._position: int | str = 0
-        self._indent = 0
-        self._last_index = 0
-        self._last_position: int | str = 0
-        """The position of the last open line that is not blank."""
 
-    @property
-    def unfinished(self) -> list[bytes]:
-        """The lines of the document that is still incomplete."""
-        return self._open
+def split_documents(content: bytes, is_final: bool, items: str | None = None) -> Documents:
+    """Return the complete documents and the invalid lines at the start of `content`.
 
-    def take(self, entries: Entries) -> Entries:
-        """Add lines and return the documents that they complete. Blank lines are skipped."""
-        found = Entries([], [])
-        for position, line in zip(entries.locations, entries.contents, strict=True):
-            text = line.strip(_WHITESPACE)
-            if self._open and text and not self._continues(line, text):
-                self._abandon(found)
-            if not self._open:
-                if not text:
-                    continue
-                if not _is_beginning(text):
-                    self._add(found, position, text)
-                    continue
-                self._position, self._indent = position, _indent(line)
-            if text:
-                self._last_index, self._last_position = len(self._open), position
-            self._open.append(line)
-            self._depth += _depth(line)
-            if self._depth <= 0:
-                self._close(found)
-        return found
+    Args:
+        content: The content after the documents that were consumed so far.
+        is_final: Whether the input ends here, so that an incomplete document is invalid.
+        items: The path of an array in each document, whose elements replace the document.
 
-    def end(self) -> Entries:
-        """Return the document that was still incomplete at the end of the file, if any."""
-        found = Entries([], [])
-        if self._open:
-            self._abandon(found)
-        return found
+    Raises:
+        UnsupportedOperationError: The content is not UTF-8, or a document has no `items`.
+    """
+    from json import JSONDecodeError
 
-    def _continues(self, line: bytes, text: bytes) -> bool:
-        """Return whether a line belongs to the open document. `text` is the line without its whitespace."""
-        if _indent(line) > self._indent or text[0] in b",:]}":
-            return True
-        previous = self._open[self._last_index].strip(_WHITESPACE)
-        if self._last_index or previous[0] in b"[":  # parsing again for each line would take quadratic time
-            return previous[-1] in b",:[{"
-        both = previous + b"\n" + text
-        return is_json(both) or _is_beginning(both)
+    whole_size = len(content) if is_final else content.rfind(b"\n") + 1
+    may_be_whole = (
+        content[-64:].rstrip().endswith((b"}", b"]"))
+    )  # such a document need not wait for its newline
+    # Latin-1 keeps the offsets of the bytes, and all of JSON's syntax is ASCII.
+    text = content[: len(content) if may_be_whole else whole_size].decode("latin-1")
+    found: list[tuple[int, int, bytes]] = []
+    bad: list[BadRow] = []
+    start = line = 0
+    while start < len(text):
+        end = text.find("\n", start) + 1 or len(text)
+        try:
+            spans = [(start, end)] if _is_strict_json(content[start:end]) else _spans(text, start, end)
+        except JSONDecodeError as error:
+            position = error.pos + (0 if error.doc is text else start)
+            if position >= whole_size and not is_final:
+                break
+            bad.append(_bad_row(content, start, end, position, error.msg, line))
+            if bad[-1].is_fatal:
+                break
+            spans = []
+        for first, last in spans:
+            found += _elements(line, content[first:last].strip(), items)
+            end = max(end, text.find("\n", last - 1) + 1 or len(text))
+        line += text.count("\n", start, end)
+        start = end
+    try:
+        content[:start].decode()
+    except UnicodeDecodeError:
+        raise not_utf_8() from None
+    return Documents(found, bad, start)
 
-    def _abandon(self, found: Entries) -> None:
-        """End a truncated document. It may have taken the next document for a value."""
-        last = self._open[self._last_index]
-        is_separate = _indent(last) <= self._indent and is_json(last)
-        if is_separate:
-            del self._open[self._last_index :]
-        self._close(found)
-        if is_separate:
-            self._add(found, self._last_position, last.strip(_WHITESPACE))
 
-    def _close(self, found: Entries) -> None:
-        self._add(found, self._position, b"\n".join(self._open).strip(_WHITESPACE))
-        self._open, self._depth = [], 0
+def _spans(text: str, start: int, end: int) -> list[tuple[int, int]]:
+    """Return the start and end of the documents from the line `text[start:end]` to the next line's end after one."""
+    from json import JSONDecodeError
 
-    def _add(self, found: Entries, position: int | str, text: bytes) -> None:
-        _add(found, position, text if self._items is None else _array_at(text, self._items))
+    line = text[start:end]
+    try:
+        return [(start + first, start + last) for first, last in _consecutive(line, 0)]
+    except JSONDecodeError as error:
+        if error.pos < len(line) or end == len(text):
+            raise
+    # Each error counts the lines before it, so the whole text is parsed only for a document that continues.
+    return _consecutive(text, start)
+
+
+def _consecutive(text: str, position: int) -> list[tuple[int, int]]:
+    """Return the spans of the documents from `position` on, until one is the last on its line."""
+    from json import JSONDecodeError
+
+    spans: list[tuple[int, int]] = []
+    while (first := _WHITESPACE.match(text, position).end()) < len(text):  # type: ignore[union-attr]
+        if spans and "\n" in text[position:first]:
+            break
+        if spans and first == position and text[first] not in "{[":  # 2026-01 is not two numbers
+            raise JSONDecodeError("Extra data", text, first)
+        _, position = _raw_decoder()(text, first)
+        spans.append((first, position))
+    return spans
+
+
+@cache
+def _raw_decoder() -> Callable[[str, int], tuple[object, int]]:
+    """Return a function that finds the end of a document. It discards the values, which would need far more memory."""
+    from json import JSONDecoder
+
+    return JSONDecoder(object_pairs_hook=len, parse_int=len, parse_float=len).raw_decode
+
+
+def _bad_row(content: bytes, start: int, end: int, position: int, reason: str, line: int) -> BadRow:
+    """Describe the syntax error at `position`, in a document whose first line is `content[start:end]`."""
+    first_line = content[start:end].rstrip()
+    following = found[0] if (found := _NEXT_LINE.match(content, end)) else b""
+    # A truncated line of JSON Lines takes the next one for its continuation.
+    if position < end or not following or (following.lstrip(b"\r\n")[:1].strip() and is_json(following)):
+        column = min(position - start, len(first_line)) + 1
+        # An array is a whole export even if it has only one line.
+        is_fatal = first_line.startswith((b"[{", b"[ {")) or first_line == b"["
+        return BadRow(line, first_line, f"invalid JSON at column {column}: {reason}", is_fatal)
+    column = position - content.rfind(b"\n", 0, position)
+    reason = reason if content[position:].strip() else "the file ends inside a document"
+    line += content.count(b"\n", start, position)
+    return BadRow(line, b"", f"invalid JSON at column {column}: {reason}", is_fatal=True)
+
+
+def _elements(line: int, text: bytes, items: str | None) -> list[tuple[int, int, bytes]]:
+    """Return the entries of `Documents.found` for a valid document."""
+    if items is not None:
+        text = _array_at(text, items)
+    if text[0] not in b"[":
+        return [(line, 0, _on_one_line(text))]
+    elements = msgspec.json.decode(quote_non_finite(text, _MASK), type=list[msgspec.Raw])
+    return [(line, number, _on_one_line(_unmasked(bytes(raw)))) for number, raw in enumerate(elements, 1)]
 
 
 def _array_at(text: bytes, path: str) -> bytes:
     content = msgspec.Raw(quote_non_finite(text, _MASK))
     found = json_at(content, path)
     if found is None:
-        error = _syntax_error(text)
-        raise UnsupportedOperationError(
-            f"has invalid JSON: {error}" if error else f"has no {path!r} in {summary(content)}"
-        )
+        raise UnsupportedOperationError(f"has no {path!r} in {summary(content)}")
     array = _unmasked(bytes(found))
     if not array.startswith((b"[", b"null")):
         raise UnsupportedOperationError(f"has no array at {path!r}, but {summary(found)}")
@@ -130,61 +166,22 @@ def _array_at(text: bytes, path: str) -> bytes:
 
 def is_json(text: bytes) -> bool:
     """Return whether text is one complete document."""
-    return not _syntax_error(text)
+    return _is_strict_json(text) or _is_strict_json(quote_non_finite(text))
 
 
-def is_truncated(content: bytes) -> bool:
-    """Return whether content is the start of a single document. It may end anywhere, even in a number."""
-    return "truncated" in _syntax_error(content.rstrip(b"0123456789+-.eE"))
-
-
-def _is_beginning(text: bytes) -> bool:
-    """Return whether further lines can complete text to an object or array."""
-    # The padding keeps a short invalid word from being reported as a truncated `false`.
-    return text[0] in b"{[" and "truncated" in _syntax_error(text + b"\n     ")
-
-
-def _syntax_error(text: bytes) -> str:
+def _is_strict_json(text: bytes) -> bool:
     try:
         _validate(text)
-    except msgspec.DecodeError as error:
-        quoted = quote_non_finite(text)
-        return str(error) if quoted == text else _syntax_error(quoted)
-    return ""
-
-
-def _add(found: Entries, position: int | str, text: bytes) -> None:
-    """Add a document, or the elements of an array. The caller reports any syntax error when it parses them."""
-    if text[0] in b"[":
-        with suppress(msgspec.DecodeError):
-            elements = msgspec.json.decode(quote_non_finite(text, _MASK), type=list[msgspec.Raw])
-            found.locations.extend(
-                [f"{position} (element {number})" for number in range(1, len(elements) + 1)]
-            )
-            found.contents.extend([_on_one_line(_unmasked(bytes(element))) for element in elements])
-            return
-    found.locations.append(position)
-    found.contents.append(_on_one_line(text))
+    except msgspec.DecodeError:
+        return False
+    return True
 
 
 def _unmasked(text: bytes) -> bytes:
     return _MASKED.sub(rb"\1", text) if _MASK in text else text
 
 
-def _indent(line: bytes) -> int:
-    return len(line) - len(line.lstrip(_WHITESPACE))
-
-
-def _depth(line: bytes) -> int:
-    """Return the net number of brackets that a line opens. JSON strings cannot span lines."""
-    brackets = _STRING.sub(b"", line)
-    return sum(brackets.count(b) for b in (b"{", b"[")) - sum(brackets.count(b) for b in (b"}", b"]"))
-
-
 def _on_one_line(text: bytes) -> bytes:
-    if b"\n" not in text:
+    if b"\n" not in text and b"\r" not in text:
         return text
-    try:
-        return _unmasked(msgspec.json.format(quote_non_finite(text, _MASK), indent=-1))
-    except msgspec.DecodeError:
-        return text
+    return _unmasked(msgspec.json.format(quote_non_finite(text, _MASK), indent=-1))

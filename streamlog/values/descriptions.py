@@ -32,6 +32,8 @@ TABLE: Final = "table"
 """The kind of a topic in which a record replaces the earlier one with its key."""
 EVENTS: Final = "events"
 """The kind of a topic in which every record counts."""
+UNIQUE: Final = "unique"
+REPEATED: Final = "repeated"
 FILES: Final = ("", "files")
 """The `location` of all imported files. They count as one source, because each export may have a new name."""
 _TYPE_NAMES: Final = {"long": "integer", "local": "timestamp without time zone", "record": "object"}
@@ -106,6 +108,8 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether an import's keys seem to identify its rows, although the topic is not described as a table."""
     repetition: int = 0
     """A number above 0 if this is a copy of an older declaration, which makes its defaults the newest again."""
+    key_use: str = ""
+    """`UNIQUE` if no file of an import has had a key twice, `REPEATED` if one has, or empty if that is unknown."""
 
     @property
     def columns(self) -> tuple[Field, ...]:

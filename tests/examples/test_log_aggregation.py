@@ -10,7 +10,6 @@ from types import ModuleType
 
 import pytest
 
-from tests.support.named_warnings import warnings_as_errors
 from tests.support.sample_data import LOG_NAMES, sample_files
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "log_aggregation.py"
@@ -37,8 +36,7 @@ def test_only_new_lines_are_copied(
 ) -> None:
     log, data = tmp_path / "app.log", str(tmp_path / "data")
     log.write_text("INFO one\nWarning: two\nERROR not yet wh", newline="")
-    with warnings_as_errors("file-not-read"):
-        assert levels(example.aggregate([log], data)) == {"info": 1, "warn": 1}
+    assert levels(example.aggregate([log], data)) == {"info": 1, "warn": 1}
     log.rename(tmp_path / "app.log.1")
     with (tmp_path / "app.log.1").open("a", newline="") as file:
         file.write("ole\n")

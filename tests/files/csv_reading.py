@@ -7,6 +7,7 @@ import io
 import json
 from typing import Any
 
+from streamlog.files.bad_rows import BadRow
 from streamlog.files.column_types import column_types
 from streamlog.files.csv_options import csv_options
 from streamlog.files.csv_reader import CsvReader
@@ -19,7 +20,7 @@ class Reading:
         self.warnings: list[str] = []
         self.strings: list[dict[str, Any]] = []
         self.rows: list[dict[str, Any]] = []
-        self.lines: list[int] = []
+        self.bad: list[BadRow] = []
         self.state: dict[str, Any] = {}
         for content in batches:
             self.add(content, **options)
@@ -31,7 +32,7 @@ class Reading:
         )
         self.state = json.loads(json.dumps(self.state))
         assert batch.size == len(data) or not data.strip()
-        self.lines += batch.lines
+        self.bad += batch.bad
         for value, types in zip(batch.values, batch.types, strict=True):
             self.strings.append(json.loads(value))
             self.rows.append(column_types(types or b"{}").convert(json.loads(value)))

@@ -28,13 +28,13 @@ def test_summary_that_is_longer_than_the_table_is_skipped(content: str) -> None:
 
 def test_wide_row_after_an_empty_row_is_not_a_header() -> None:
     reading = Reading("name,x\na,1\n\nb,two,three\nc,4\nd,5\n")
-    assert [row["name"] for row in reading.rows] == ["a", "b", "c", "d"]
+    assert [row["name"] for row in reading.rows] == ["a", "c", "d"] and len(reading.bad) == 1
 
 
 def test_skip_rows_chooses_the_header() -> None:
     reading = Reading("account,1\n\ncurrency,EUR\nname,x\na,5\n", "b,6\n", skip_rows=3)
-    assert (reading.x, reading.lines, reading.warnings) == ([5, 6], [5, 6], [])
-    assert Reading("x\n1\n\nname,n\nb,2\n", skip_rows=0).x == ["1", "name", "b"]
+    assert (reading.x, reading.warnings) == ([5, 6], [])
+    assert Reading("x\n1\n\nname,n\nb,2\n", skip_rows=0).x == [1]
 
 
 @pytest.mark.parametrize("count", [-1, 1_001, True, "2"])
@@ -52,11 +52,9 @@ def test_dash_with_a_currency_is_zero(cells: list[str]) -> None:
 
 
 @pytest.mark.parametrize("error", ["#DIV/0!", "#VALUE!", "#NV"])
-def test_formula_error_is_null_with_a_warning(error: str) -> None:
+def test_formula_error_is_null(error: str) -> None:
     reading = column(["1.5", error, "2"])
     assert reading.x == [1.5, None, 2.0]
-    [warning] = reading.warnings
-    assert error in warning
 
 
 @pytest.mark.parametrize("name", ["version", "App Version", "os_ver", "appVersion"])
@@ -71,40 +69,48 @@ def test_other_columns_are_not_taken_for_versions() -> None:
     assert (reading.rows[0], reading.warnings) == ({"version": 1, "conversion": 1.1, "turnover": 2.5}, [])
 
 
-@pytest.mark.parametrize("other", ["3.1", "3.9"])
-def test_numbers_that_may_be_versions_get_a_warning(other: str) -> None:
-    [warning] = column([other, "3.10"]).warnings
-    assert "'3.10' is read as the number 3.1" in warning
-
-
 @pytest.mark.parametrize(
-    ("cells", "reason"), [(["$5", "€7"], "'€7' is not in $"), (["5%", "7"], "'7' is not in %")]
-)
-def test_mixed_units_are_named(cells: list[str], reason: str) -> None:
-    reading = column(cells)
-    assert reading.x == cells
-    assert reason in reading.warnings[0]
-
-
-@pytest.mark.parametrize(
-    ("rows", "line"),
+    "rows",
     [
-        ("a,5\nb,6\nTotal amount,11\n", 4),
-        ("a,5\nb,6\nEast Total,11\n", 4),
-        ("a,5\nb,6\nGesamtergebnis,11\n", 4),
-        ("a,5\nb,6\nTotal,11\nSource: survey,\n", 4),
-        ("a,5\nb,6\n,11\n", 4),
-        ("Total,9\n" + "a,1\n" * 9, 2),
+        "a,5\nb,6\nTotal amount,11\n",
+        "a,5\nb,6\nEast Total,11\n",
+        "a,5\nb,6\nGesamtergebnis,11\n",
+        "a,5\nb,6\nTOTAL:,11\nSource: survey,\n",
+        "Total,11\na,5\nb,6\n",
+        "a,0.33\nb,0.33\nc,0.33\nSum,1.00\n",
+        'a,"1.000,5"\nb,"2,5"\nSumme,"1.003,0"\n',
+        "a,0\nTotal,0\n",
     ],
 )
-def test_totals_row_gets_a_warning(rows: str, line: int) -> None:
-    [warning] = Reading("name,x\n" + rows).warnings
-    assert f"on line {line}, which was copied like the others; if it holds totals" in warning
+def test_totals_row_is_left_out_with_a_note(rows: str) -> None:
+    reading = Reading("name,x\n" + rows)
+    assert len(reading.rows) == rows.count("\n") - 1 and reading.rows[0]["name"] == "a" and not reading.bad
+    assert "was left out" in reading.warnings[0]
 
 
-@pytest.mark.parametrize("rows", ["a,5\nTotally,6\n", ",5\na,6\n,11\n"])
+@pytest.mark.parametrize(
+    ("rows", "line", "column"),
+    [
+        ("a,5\nb,6\nTotal,12\n", 3, "name"),
+        ("a,5\nb,6\nTotal,\n", 3, "name"),
+        ("Total,\na,5\nb,6\n", 1, "name"),
+        (",kg\na,5\nb,6\n", 1, "x"),
+    ],
+)
+def test_doubtful_row_stops_the_file_unless_types_confirm_it(rows: str, line: int, column: str) -> None:
+    [bad] = Reading("name,x\n" + rows).bad
+    assert (bad.line, bad.is_fatal) == (line, True) and f"--types {column}=string" in bad.problem
+    confirmed = Reading("name,x\n" + rows, types={column: "string"})
+    assert len(confirmed.rows) == 3 and not confirmed.bad
+
+
+@pytest.mark.parametrize(
+    "rows",
+    ["a,5\nTotally,6\n", ",5\na,6\n,11\n", "a,5\nTotal Recall,5\n", "a,5\nTotal,1\nb,6\n", "a,b\ntotal,c\n"],
+)
 def test_ordinary_last_row_is_not_taken_for_totals(rows: str) -> None:
-    assert not Reading("name,x\n" + rows).warnings
+    reading = Reading("name,x\n" + rows)
+    assert len(reading.rows) == rows.count("\n") and not (reading.warnings or reading.bad)
 
 
 def test_ip_addresses_are_not_numbers_with_digit_groups() -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import HEADER, column_types, types_of
 from tests.files.csv_reading import Reading, column
 
@@ -100,30 +101,21 @@ def test_identifiers_and_words_remain_strings(cells: list[str]) -> None:
         (["01/03/2024"], ",", "--date-order", {"date_order": "dmy"}, MARCH[:1]),
         (["03/01/2024"], ",", "--date-order", {"types": {"X": "date:mdy"}}, MARCH[:1]),
         (["24-03-01", "24-03-31"], ",", "--date-order", {"date_order": "ymd"}, MARCH),
-        (
-            ["12345678901234567890123"],
-            ",",
-            "--types",
-            {"types": {"x": "decimal"}},
-            [Decimal("12345678901234567890123")],
-        ),
+        (["1,200", "950"], ",", "--decimal", {"decimal": "."}, [1200, 950]),
     ],
 )
-def test_ambiguous_column_remains_a_string_until_an_option_settles_it(
+def test_ambiguous_column_is_rejected_until_an_option_settles_it(
     cells: list[str], separator: str, option: str, options: dict[str, Any], values: list[Any]
 ) -> None:
-    reading = column(cells, separator=separator)
-    [warning] = reading.warnings
-    assert reading.x == cells
-    assert option in warning and "'x'" in warning and cells[0] in warning
+    with pytest.raises(UnsupportedOperationError, match=f"{cells[0]}.*'x'.*{option}"):
+        column(cells, separator=separator)
     settled = column(cells, separator=separator, **options)
     assert same(settled.x, values) and settled.warnings == []
 
 
-def test_comma_in_a_comma_separated_file_groups_thousands_with_a_warning() -> None:
-    reading = column(["1,200", "950"])
-    assert same(reading.x, [1200, 950])
-    assert "--decimal ," in reading.warnings[0]
+def test_spelling_that_does_not_matter_is_not_asked_for() -> None:
+    assert column(["1.234", "5"], separator="\t").x == [1.234, 5.0]
+    assert column(["01/03/2024", "02/03/2024", "soon"]).x == ["01/03/2024", "02/03/2024", "soon"]
 
 
 def test_other_columns_settle_an_ambiguous_one() -> None:
@@ -147,14 +139,13 @@ def test_other_columns_settle_an_ambiguous_one() -> None:
     ],
     ids=lambda cells: ascii(cells[-1]),
 )
-def test_cell_that_does_not_fit_is_kept_and_reported(cells: list[str]) -> None:
+def test_cell_that_does_not_fit_is_kept(cells: list[str]) -> None:
     """In the first batch it makes the column a string. Later it is a string only in its own record."""
     early = column(cells)
     assert early.x == cells
-    assert repr(cells[-1]) in early.warnings[-1] and "--types x=" in early.warnings[-1]
     late = column(cells[:2], cells[::-1])
     assert [isinstance(value, str) for value in late.x] == [False, False, True, False, False]
-    assert late.x[2] == cells[-1] and repr(cells[-1]) in late.warnings[-1]
+    assert late.x[2] == cells[-1] and not early.warnings + late.warnings
 
 
 @pytest.mark.parametrize(
@@ -167,7 +158,6 @@ def test_cell_that_does_not_fit_is_kept_and_reported(cells: list[str]) -> None:
         ([""], ["1"], [None, 1]),
         (["a"], ["1"], ["a", "1"]),
         (["1"], ["007", "2"], [1, "007", 2]),
-        (["1"], ["1.200", "2"], [1, "1.200", 2]),
         (["1"], ["5%"], [1, "5%"]),
         (["31/03/2024"], ["01/03/2024"], MARCH[::-1]),
         (["2024-03-01"], ["2024-03-31 14:30"], [MARCH[0], AFTERNOON]),
@@ -180,16 +170,16 @@ def test_later_batches_continue_from_the_stored_type(
 
 
 @pytest.mark.parametrize(
-    ("cells", "values", "warning"),
+    ("cells", "values"),
     [
-        (["1", "N/A", "NaN", "-"], [1, None, None, None], "read as null"),
-        (["12.5%", "100%", "0"], [0.125, 1.0, 0.0], "read as fractions"),
-        (["5 kg", "12 kg"], ["5 kg", "12 kg"], "with units"),
+        (["1", "N/A", "NaN", "-"], [1, None, None, None]),
+        (["12.5%", "100%", "0"], [0.125, 1.0, 0.0]),
+        (["5 kg", "12 kg"], ["5 kg", "12 kg"]),
     ],
 )
-def test_interpretations_are_reported(cells: list[str], values: list[Any], warning: str) -> None:
+def test_null_markers_percentages_and_units(cells: list[str], values: list[Any]) -> None:
     reading = column(cells)
-    assert same(reading.x, values) and warning in reading.warnings[0]
+    assert same(reading.x, values) and not reading.warnings
 
 
 @pytest.mark.parametrize(
@@ -209,24 +199,12 @@ def test_declared_types(kind: str, cells: list[str], values: list[Any]) -> None:
     assert same(reading.x, values) and reading.warnings == []
 
 
-def test_declared_type_keeps_and_reports_cells_that_do_not_fit() -> None:
+def test_declared_type_keeps_cells_that_do_not_fit() -> None:
     reading = column(["1", "1.5", "many"], types={"x": "integer", "y": "date"})
     assert reading.x == [1, "1.5", "many"]
-    assert "no column 'y'" in reading.warnings[0] and "'1.5'" in reading.warnings[1]
+    assert "no column 'y'" in reading.warnings[0]
     zones = column(["2024-03-31 14:30", "2024-03-31 14:30Z"], types={"x": "timestamp"})
-    assert zones.x == [AFTERNOON, "2024-03-31 14:30Z"] and len(zones.warnings) == 1
-
-
-def test_serial_dates_remain_numbers_with_a_warning() -> None:
-    reading = Reading("order date,price\n45296,45296\n")
-    [warning] = reading.warnings
-    assert reading.rows == [{"order date": 45296, "price": 45296}]
-    assert "'order date'" in warning and "serial dates" in warning
-
-
-def test_few_distinct_numbers_among_many_distinct_words_are_reported() -> None:
-    [warning] = column(["5"] * 20 + ["good", "bad", "fine"]).warnings
-    assert "'good' is not a number" in warning
+    assert zones.x == [AFTERNOON, "2024-03-31 14:30Z"]
 
 
 def test_asterisk_declares_all_other_columns() -> None:
@@ -248,20 +226,3 @@ def test_foreign_or_malformed_header_loses_nothing() -> None:
         assert column_types(header).convert({"a": "1"}) == {"a": "1"}
     types = types_of([(HEADER, b'{"a":"integer","b":"date","c":"double"}')])
     assert types is not None and types.convert({"a": [1], "b": "soon"}) == {"a": [1], "b": "soon"}
-
-
-@pytest.mark.parametrize(
-    ("name", "cells", "is_reported"),
-    [
-        ("born", ["3/14/68"], True),
-        ("Date of Birth", ["14 Mar 68"], True),
-        ("hired", ["3/14/68 10:00", "4/22/90 11:00"], True),
-        ("born", ["3/14/15", "4/22/90"], False),
-        ("born", ["3/14/2068", "4/22/1990"], False),
-        ("matures", ["3/14/68", "4/22/24"], False),
-        ("ends", [f"3/14/{date.today().year % 100 + 2}", "4/22/99"], False),
-    ],
-)
-def test_two_digit_year_is_reported_only_if_its_century_is_unlikely(name, cells, is_reported) -> None:
-    reading = Reading(f"id,{name}\n" + "".join(f"1,{cell}\n" for cell in cells))
-    assert ["four-digit years" in warning for warning in reading.warnings] == [True] * is_reported

@@ -51,23 +51,11 @@ def test_layouts_give_the_same_rows_without_warnings(content: str) -> None:
 @pytest.mark.parametrize(
     "above", ["Exported;2024-05-01\nBy;Ann\n\n", "Exported;2024-05-01;\n;;\n", "# units: none; sorted\n"]
 )
-def test_export_details_above_the_table_are_skipped_with_a_warning(above: str) -> None:
+def test_export_details_above_the_table_are_skipped_with_a_note(above: str) -> None:
     reading = Reading(above + "id;city;price\n007;Köln;1.234,50\n8;Ulm;2\n")
     assert reading.strings[0] == ROWS[0]
     [warning] = reading.warnings
     assert "above its table" in warning
-
-
-@pytest.mark.parametrize(
-    ("encoding", "city"), [(None, "Köln"), ("cp1251", "Омск"), ("gbk", "联通"), ("gbk", "Köln")]
-)
-def test_other_encodings(encoding: str | None, city: str) -> None:
-    """Some GBK strings are also valid UTF-8, so the encoding is not chosen row by row."""
-    actual = "utf-8" if city == "Köln" and encoding else encoding or "latin-1"
-    content = f"id,city\n1,{city}\n2,Омск\n" if encoding else f"id,city\n1,{city}\n"
-    reading = Reading(content.encode(actual), encoding=encoding)
-    assert reading.strings[0] == {"id": "1", "city": city}
-    assert len(reading.warnings) == (encoding is None)
 
 
 @pytest.mark.parametrize(
@@ -105,14 +93,6 @@ def test_first_row_that_looks_like_data_is_a_record(content: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "content", ["ann,active\nbob,active\n", "ann,ann@example.org\nbob,bob@example.org\n"]
-)
-def test_doubtful_header_of_strings_is_reported(content: str) -> None:
-    [warning] = Reading(content).warnings
-    assert "--header-row no" in warning
-
-
-@pytest.mark.parametrize(
     ("content", "options", "rows"),
     [
         (
@@ -134,35 +114,33 @@ def test_options_settle_the_layout(content: str, options: dict[str, Any], rows: 
     assert (reading.rows, reading.warnings) == (rows, [])
 
 
-def test_rows_of_another_width_lose_nothing_and_are_reported() -> None:
-    reading = Reading("a,b\n1\n1,2,3,,5\n")
-    assert reading.strings == [{"a": "1", "b": None}, {"a": "1", "b": "2", "column_3": "3", "column_5": "5"}]
-    assert "only 1 of 2 cells on line 2" in reading.warnings[0]
-    assert "5 cells on line 3" in reading.warnings[1]
+def test_last_column_needs_no_name() -> None:
+    assert Reading("a,b,\n1,2,\n1,2,3\n").strings[1] == {"a": "1", "b": "2", "column_3": "3"}
 
 
 @pytest.mark.parametrize(
-    ("row", "count", "warning"),
+    ("row", "problem"),
     [
-        ("a,b", 2, "repeats its header on line 5"),
-        ("Total,3", 3, "labeled 'Total' on line 5"),
-        ('"say \\"hi\\"",3', 3, "after a closing quote or a stray carriage return on line 5"),
-        ('"open,3', 3, "unclosed quote"),
+        ("z", "1 cells instead of 2"),
+        ("z,1,,5", "4 cells instead of 2"),
+        ('"say \\"hi\\"",3', "after a closing quote"),
+        ('"open,3', "unclosed quote"),
+        ("# checked by Ann,", "comment"),
     ],
 )
-def test_suspicious_rows_are_reported_with_their_line(row: str, count: int, warning: str) -> None:
-    reading = Reading('a,b\n"x\ny",1\n', f"z,2\n{row}\n")
-    assert reading.lines == [2, 4, 5][:count]
-    assert warning in reading.warnings[0]
+def test_irregular_rows_are_rejected_with_their_line(row: str, problem: str) -> None:
+    reading = Reading(f'a,b\n"x\ny",1\na,b\n{row}\nz,2\n')
+    [bad] = reading.bad
+    assert [row["b"] for row in reading.rows] == [1, 2]
+    assert (bad.line, bad.text, bad.is_fatal) == (4, row.encode(), False) and problem in bad.problem
 
 
 def test_cells_are_unchanged_in_the_json() -> None:
-    cells = ["=1+1", "'=1", "007", "1e5", "TRUE", "null", 'say "x"\n;', "a\u00a0b ", "1\u202f234,5", "a\0"]
+    cells = ["=1+1", "'=1", "007", "1e5", "TRUE", "null", 'say "x"\n;', "a\u00a0b ", "1\u202f234,5"]
     cells.append('long, "and" quoted' * 20_000)
     quoted = [f'"{cell.replace(chr(34), chr(34) * 2)}"' for cell in cells]
     reading = Reading("n,t\n" + "".join(f"1, {cell}\n" for cell in quoted))
     assert [row["t"] for row in reading.strings] == cells
-    assert len(reading.warnings) == 1 and "the apostrophe" in reading.warnings[0]
 
 
 def test_single_column() -> None:
@@ -188,6 +166,8 @@ def test_content_split_at_any_byte_gives_the_same_rows() -> None:
         (b"%PDF-1.7\n", "PDF"),
         (b"a\n" + random.Random(1).randbytes(2000), "binary"),
         ("a,b\n1,2\n".encode("utf-16-le"), "UTF-16"),
+        (b"a,b\n1,K\xf6ln\n", "--encoding cp1252"),
+        (b'"a"x,b\n1,2\n', "broken quotes in its header"),
         (b"<!DOCTYPE html>\n<p>Sign in", "HTML"),
         (b'{"a":1,"b":2}\n', "--format json"),
     ],
@@ -206,19 +186,18 @@ def test_row_over_the_size_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_changed_options_are_reported() -> None:
-    reading = Reading("a;x\nb;1.234\n")
+    reading = Reading("a;x\nb;1.234\n", types={"x": "string"})
     reading.add("c;1.234\n", decimal=",")
     reading.add("d;1.234\n", decimal=",")
     assert reading.x == ["1.234", 1234, 1234]
-    assert len(reading.warnings) == 2 and "copy it to a new topic" in reading.warnings[1]
+    assert len(reading.warnings) == 1 and "copy it to a new topic" in reading.warnings[0]
 
 
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"encoding": "utf-16"}, "byte order mark"),
-        ({"encoding": "latin-99"}, "such as 'cp1251'"),
-        ({"format": "json", "encoding": "latin-1"}, "with format='csv'"),
+        ({"encoding": "latin-99"}, "such as 'cp1252'"),
+        ({"format": "parquet", "encoding": "latin-1"}, "with format='csv'"),
         ({"header": "yes"}, "true or false"),
         ({"delimiter": "::"}, "one ASCII character"),
         ({"decimal": ";"}, "'.' or ','"),

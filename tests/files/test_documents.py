@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streamlog.files.documents import Documents, Entries
+from streamlog.files.documents import split_documents
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=6),
@@ -18,12 +18,20 @@ JSON = st.recursive(
 
 
 def found(data: bytes) -> list[tuple[object, bytes]]:
-    """Feed the data line by line and return the location and text of each document."""
-    documents = Documents()
-    taken = [documents.take(Entries([n], [line])) for n, line in enumerate(data.split(b"\n"), 1)]
-    return [
-        pair for some in (*taken, documents.end()) for pair in zip(some.locations, some.contents, strict=True)
-    ]
+    """Feed the data line by line, and return the location and text of each document. A bad line has no text."""
+    result = []
+    rest, first = b"", 1
+    for line in [*data.splitlines(keepends=True), b""]:
+        rest += line
+        documents, bad, size = split_documents(rest, is_final=not line)
+        entries = [*documents, *((row.line, 0, None) for row in bad)]
+        result += [
+            (f"{first + at} (element {n})" if n else first + at, text) for at, n, text in sorted(entries)
+        ]
+        if any(row.is_fatal for row in bad):
+            return [*result, bad[-1].problem]
+        first, rest = first + rest.count(b"\n", 0, size), rest[size:]
+    return result
 
 
 @pytest.mark.parametrize(
@@ -34,11 +42,27 @@ def found(data: bytes) -> list[tuple[object, bytes]]:
         (b'[{"a":1},\n{"b":2}]\n', [("1 (element 1)", b'{"a":1}'), ("1 (element 2)", b'{"b":2}')]),
         (b'["]",[1, 2]]', [("1 (element 1)", b'"]"'), ("1 (element 2)", b"[1, 2]")]),
         (b"[]\n[\n]\n", []),
-        (b'{"a":\n{"b":2}\n', [(1, b'{"a":'), (2, b'{"b":2}')]),
-        (b"[info] started\n7\n", [(1, b"[info] started"), (2, b"7")]),
-        (b'7\n[1,\n"two', [(1, b"7"), (2, b'[1,\n"two')]),
+        (b'{"a":\n{"b":2}\n', [(1, None), (2, b'{"b":2}')]),
+        (b"[info] started\n7\n", [(1, None), (2, b"7")]),
+        (
+            b'7\n[1,\n"two',
+            [(1, b"7"), (3, None), "invalid JSON at column 1: Unterminated string starting at"],
+        ),
+        (b'{"a":1}\r{"a":2}{"a":3}\r', [(1, b'{"a":%d}' % n) for n in (1, 2, 3)]),
+        (b'{"a":1},\n2026-01\n', [(1, None), (2, None)]),
     ],
-    ids=["lines", "indented", "array", "nested", "empty", "broken line", "log line", "cut off"],
+    ids=[
+        "lines",
+        "indented",
+        "array",
+        "nested",
+        "empty",
+        "broken line",
+        "log line",
+        "cut off",
+        "CR",
+        "extra",
+    ],
 )
 def test_input_is_split_into_documents(data: bytes, expected: list[tuple[object, bytes]]) -> None:
     assert found(data) == expected
@@ -62,9 +86,9 @@ def test_consecutive_indented_objects_become_one_line_each(objects: list[object]
 
 def test_line_truncated_anywhere_does_not_affect_the_next_ones() -> None:
     whole = rb'{"a": [1.5, {"b": "x\"[ NaN"}, NaN], "c": false}'
-    for stray in (b"[WARN] body: {", b"[1] {", b"[", b"[1,", *(whole[:end] for end in range(1, len(whole)))):
+    for stray in (b"[WARN] body: {", b"[1] {", b"[1,", *(whole[:end] for end in range(1, len(whole)))):
         lines = [stray.strip(), whole, b'{"n":2}', b"7"]
-        assert Documents().take(Entries(range(4), lines)) == Entries([0, 1, 2, 3], lines)
+        assert found(b"\n".join(lines)) == list(enumerate([None, *lines[1:]], 1))
 
 
 @pytest.mark.parametrize("mark", [b"[", b"{", b",", b":", b"}", b"]"])
@@ -74,6 +98,6 @@ def test_document_may_break_its_lines_anywhere(mark: bytes) -> None:
         assert [text for _, text in found(whole.replace(mark, broken))] == [whole]
 
 
-def test_invalid_indented_document_stays_in_one_piece() -> None:
+def test_invalid_indented_document_fails_with_its_line_and_column() -> None:
     data = b'{\n "a": 1\n "b": [\n  2\n ]\n}'
-    assert found(data) == [(1, data)]
+    assert found(data) == [(3, None), "invalid JSON at column 2: Expecting ',' delimiter"]

@@ -9,7 +9,6 @@ import io
 import lzma
 import os
 import random
-import tarfile
 import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import pairwise
@@ -31,13 +30,20 @@ COMPRESSORS: dict[str, Callable[[bytes], bytes]] = {
     "bzip2": bz2.compress,
     "xz": lzma.compress,
 }
+ENDINGS = {"gzip": "gz", "zstd": "zst", "bzip2": "bz2", "xz": "xz"}
 FILES = {
-    **{f"{name} decompressed": compress(TEXT) for name, compress in COMPRESSORS.items()},
-    "UTF-16 decoded": TEXT.decode().encode("utf-16"),
-    "UTF-32 decoded": TEXT.decode().encode("utf-32"),
-    "byte order mark dropped": b"\xef\xbb\xbf" + TEXT,
-    "gzip decompressed, UTF-16 decoded": gzip.compress(b"\xfe\xff" + TEXT.decode().encode("utf-16-be")),
-    "xz decompressed, byte order mark dropped": lzma.compress(b"\xef\xbb\xbf" + TEXT),
+    **{
+        f"{name} decompressed": (ENDINGS[name], None, compress(TEXT))
+        for name, compress in COMPRESSORS.items()
+    },
+    "utf-16 decoded": ("log", "utf-16", TEXT.decode().encode("utf-16")),
+    "utf-32 decoded": ("log", "utf-32", TEXT.decode().encode("utf-32")),
+    "gb18030 decoded": ("log", "gb18030", TEXT.decode().encode("gb18030")),
+    "gzip decompressed, utf-16-be decoded": (
+        "GZ",
+        "utf-16-be",
+        gzip.compress(TEXT.decode().encode("utf-16-be")),
+    ),
 }
 PLAIN = [
     *(
@@ -64,9 +70,22 @@ def cut(data: bytes, size: int) -> Iterator[bytes]:
 @pytest.mark.parametrize("size", [1, 2, 7, 1 << 18])
 @pytest.mark.parametrize("done", FILES)
 def test_content_is_decompressed_and_decoded(done: str, size: int) -> None:
+    ending, encoding, data = FILES[done]
     reports: list[tuple[str, str]] = []
-    assert b"".join(content_of(cut(FILES[done], size), "a.log", lambda *what: reports.append(what))) == TEXT
-    assert reports == [("a.log", done)]
+    assert (
+        b"".join(content_of(cut(data, size), f"a.{ending}", lambda *what: reports.append(what), encoding))
+        == TEXT
+    )
+    assert reports == [(f"a.{ending}", done)]
+
+
+@pytest.mark.parametrize("done", [done for done in FILES if "18030" not in done])
+def test_compression_and_encoding_are_not_guessed(done: str, tmp_path: Path) -> None:
+    ending, encoding, data = FILES[done]
+    (tmp_path / "a.log").write_bytes(data)
+    advice = f"--encoding {encoding}" if ending == "log" else f"ends in .{ending.lower()}"
+    with open_binary(tmp_path / "a.log") as file, pytest.raises(UnsupportedOperationError, match=advice):
+        file.read()
 
 
 @pytest.mark.parametrize("data", PLAIN, ids=range(len(PLAIN)))
@@ -84,62 +103,44 @@ def test_plain_data_is_unchanged(data: bytes, tmp_path: Path) -> None:
 def test_concatenated_members_are_read_with_any_chunk_boundaries(
     members: list[bytes], cuts: list[int], data: st.DataObject
 ) -> None:
-    compress = COMPRESSORS[data.draw(st.sampled_from(sorted(COMPRESSORS)))]
-    compressed = b"".join(compress(member) + bytes(4) for member in [b"first ", *members])
+    name = data.draw(st.sampled_from(sorted(COMPRESSORS)))
+    compressed = b"".join(COMPRESSORS[name](member) for member in [b"first ", *members])
     positions = sorted({0, len(compressed), *(position % len(compressed) for position in cuts)})
     chunks = (compressed[start:end] for start, end in pairwise(positions))
-    assert b"".join(content_of(chunks, "")) == b"first " + b"".join(members)
+    assert b"".join(content_of(chunks, f"a.{ENDINGS[name]}")) == b"first " + b"".join(members)
 
 
 def test_zstd_file_can_start_with_a_skippable_frame() -> None:
-    assert b"".join(content_of([SKIPPABLE + zstandard.compress(TEXT)], "")) == TEXT
+    assert b"".join(content_of([SKIPPABLE + zstandard.compress(TEXT)], "a.zst")) == TEXT
 
 
 def test_lines_are_returned_as_soon_as_they_arrive() -> None:
     """Reading the first line of a pipe does not wait for more input."""
-    arrived = iter([b"\xef", b"\xbb\xbfone\n", b"two\n"])
+    arrived = iter([b"\xef\xbb\xbfone\n", b"two\n"])
     content = content_of(arrived, "stdin")
     assert next(content) == b"one\n"
     assert next(arrived) == b"two\n"
     assert next(content_of(iter([b"x"]), "stdin")) == b"x"
-    compressed = iter([gzip.compress(b"one\n"), gzip.compress(b"two\n")])
-    assert next(content_of(compressed, "stdin")) == b"one\n"
-    assert next(compressed)
 
 
 @pytest.mark.parametrize("compression", COMPRESSORS)
-def test_corruption_is_reported_after_the_readable_content(compression: str) -> None:
+def test_corruption_is_reported(compression: str) -> None:
     data = "".join(f"line {number * number}\n" for number in range(50_000)).encode()
     compressed = COMPRESSORS[compression](data)
     middle = len(compressed) // 2
     for broken, word in (
         (compressed[:middle], "truncated"),
         (compressed[:middle] + bytes(500) + compressed[middle + 500 :], "corrupt"),
-        (compressed + b"garbage", "corrupt|truncated"),
     ):
-        found = []
-        with pytest.raises(DamagedFileError, match=f"a.log is ({word})") as raised:
-            for chunk in content_of(cut(broken, 5000), "a.log"):
-                found.append(chunk)
-        assert raised.value.path == "a.log"
-        if broken[:middle] + compressed[middle:] == broken:
-            assert b"".join(found) == data
-
-
-@pytest.mark.parametrize("form", [tarfile.USTAR_FORMAT, tarfile.GNU_FORMAT, tarfile.PAX_FORMAT])
-def test_compressed_tar_archive_is_rejected(form: int, tmp_path: Path) -> None:
-    (tmp_path / "Zoë.log").write_bytes(TEXT)
-    with tarfile.open(tmp_path / "logs.tgz", "w:gz", format=form) as archive:
-        archive.add(tmp_path / "Zoë.log", "Zoë.log")
-    compressed = (tmp_path / "logs.tgz").read_bytes()
-    for size in (1, 1 << 18):
-        with pytest.raises(UnsupportedOperationError, match="tar -xf logs"):
-            list(content_of(cut(compressed, size), "logs.tgz"))
+        name = f"a.{ENDINGS[compression]}"
+        with pytest.raises(DamagedFileError, match=f"{name} is ({word})") as raised:
+            list(content_of(cut(broken, 5000), name))
+        assert raised.value.path == name
 
 
 def test_text_truncated_inside_a_character_raises() -> None:
-    with pytest.raises(DamagedFileError, match="it has a UTF-16 byte order mark"):
-        list(content_of([b"\xff\xfea\x00b"], "a.log"))
+    with pytest.raises(DamagedFileError, match="not valid utf-16"):
+        list(content_of([b"\xff\xfea\x00b"], "a.log", encoding="utf-16"))
 
 
 @pytest.mark.parametrize("compression", ["gzip", "zstd", "xz"])
@@ -147,7 +148,7 @@ def test_highly_compressible_file_is_read_with_bounded_memory(compression: str) 
     compressed = COMPRESSORS[compression](b"the same line\n" * 4_000_000)
     tracemalloc.start()
     try:
-        total_bytes = sum(map(len, content_of([compressed], "")))
+        total_bytes = sum(map(len, content_of([compressed], f"a.{ENDINGS[compression]}")))
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -157,20 +158,21 @@ def test_highly_compressible_file_is_read_with_bounded_memory(compression: str) 
 @pytest.mark.parametrize("data", [TEXT * 9000, b"\xef\xbb\xbf" + TEXT * 9000, gzip.compress(TEXT * 9000)])
 def test_reading_resumes_from_a_position(data: bytes, tmp_path: Path) -> None:
     """Positions refer to the decoded content, so a program can save one and resume from it."""
-    (tmp_path / "a.log").write_bytes(data)
+    path = tmp_path / ("a.gz" if data.startswith(b"\x1f") else "a.log")
+    path.write_bytes(data)
     content = TEXT * 9000
-    with open_binary(tmp_path / "a.log") as file:
+    with open_binary(path) as file:
         lines = [next(file) for _ in range(3)]
         assert b"".join(lines) == content[: file.tell()]
     for start in (0, 11, 300_000, len(content), len(content) + 5):
-        with open_binary(tmp_path / "a.log") as file:
+        with open_binary(path) as file:
             file.seek(start)
             assert file.read() == content[start:]
 
 
 def test_compressed_file_cannot_seek_backwards(tmp_path: Path) -> None:
-    (tmp_path / "a.log").write_bytes(gzip.compress(TEXT * 90_000))
-    with open_binary(tmp_path / "a.log") as file:
+    (tmp_path / "a.gz").write_bytes(gzip.compress(TEXT * 90_000))
+    with open_binary(tmp_path / "a.gz") as file:
         file.seek(2_000_000)
         with pytest.raises(io.UnsupportedOperation, match="can only seek forward"):
             file.seek(0)
@@ -178,9 +180,9 @@ def test_compressed_file_cannot_seek_backwards(tmp_path: Path) -> None:
 
 def test_csv_files_with_a_byte_order_mark_are_read(tmp_path: Path) -> None:
     """Spreadsheet programs save files in these encodings."""
-    for data in (b"\xef\xbb\xbfname,price\r\nZo\xc3\xab,5\r\n", "name,price\r\nZoë,5\r\n".encode("utf-16")):
-        (tmp_path / "a.csv").write_bytes(data)
-        with open_text(tmp_path / "a.csv", newline="") as file:
+    for saved, stated in (("utf-8-sig", None), ("utf-16", "utf-16"), ("utf-8-sig", "utf-8-sig")):
+        (tmp_path / "a.csv").write_bytes("name,price\r\nZoë,5\r\n".encode(saved))
+        with open_text(tmp_path / "a.csv", encoding=stated, newline="") as file:
             assert list(csv.DictReader(file)) == [{"name": "Zoë", "price": "5"}]
 
 
@@ -193,7 +195,7 @@ def test_invalid_utf_8_raises_unless_errors_is_replace(tmp_path: Path) -> None:
 
 
 def test_pipe_can_be_read(tmp_path: Path) -> None:
-    for data in (TEXT, gzip.compress(TEXT)):
+    for data in (TEXT, b"\xef\xbb\xbf" + TEXT):
         receiving, sending = os.pipe()
         os.write(sending, data)
         os.close(sending)

@@ -9,8 +9,11 @@ import shutil
 from dataclasses import make_dataclass
 from pathlib import Path
 
+import pytest
+
 from streamlog import connectors, pitfalls
 from streamlog.connectors.databases.query_source import polled_table
+from streamlog.errors import ConnectorError
 from tests.promises.archives import execute
 from tests.support.extras import HAS_ARROW
 
@@ -49,7 +52,7 @@ SECOND_RUNS = {
     "recreated_shorter": (FIRST_ROWS[1:], True),
 }
 """The rows of the source, and whether the topic is deleted before they are copied."""
-ABOUT_TYPES = {"column-became-text", "file-misread"}
+ABOUT_TYPES = {"column-became-text"}
 """The warnings that report a new column type. The rows are still equal."""
 
 Row = make_dataclass("Row", [("id", int), ("n", int)])
@@ -93,12 +96,12 @@ def as_text(rows):
 
 
 def named(warned):
-    """Return the new warnings by name, including those of query results."""
-    return {re.search(r"\[([a-z-]+)\]$", text)[1]: text for text in [*warned.take(), *pitfalls.take()]}
+    """Return the new warnings by name, including those of query results. Any other message is its own name."""
+    return {re.sub(r"(?s).*\[([a-z-]+)\]$", r"\1", text): text for text in [*warned.take(), *pitfalls.take()]}
 
 
 class Pipeline:
-    """A source, a topic and a sink, which the remedies of warnings can change."""
+    """A source, a topic and a sink, which the remedies of errors can change."""
 
     def __init__(self, cluster, source, sink=None):
         self.cluster = cluster
@@ -115,6 +118,13 @@ class Pipeline:
                 worker.sink(f"from-{self.topic}", sink_for(self.sink, self.topic), self.topic)
             worker.run(stop_at_end=True)
 
+    def failure(self, warned):
+        """Run the connectors, which must skip a file, and return the error's message."""
+        with pytest.raises(ConnectorError, match="the copy is incomplete") as raised:
+            self.run()
+        assert "input-skipped" in named(warned)
+        return str(raised.value)
+
     def queried(self):
         rows = self.cluster.sql(f'SELECT id, n FROM "{self.topic}"')
         assert all(re.search("query-reads-history|STRING", warning.message) for warning in rows.warnings), (
@@ -122,14 +132,11 @@ class Pipeline:
         )
         return as_text(rows)
 
-    def follow(self, warnings):
-        """Apply the remedy of one warning, starting with those of the source."""
-        if message := warnings.get("import-keeps-old-rows"):
-            assert "replace=True" in message
-            self.topic = "second" if "new topic" in message else self.topic
-            self.options["replace"] = True
-        else:
-            self.cluster.sql(re.search("CREATE TABLE.*;", warnings["query-reads-history"])[0])
+    def follow(self, message):
+        """Apply the remedy of the error for a file that has replaced another."""
+        assert "replace=True" in message
+        self.topic = "second" if "new topic" in message else self.topic
+        self.options["replace"] = True
 
     def drop_target(self):
         if self.sink == "sqlite":

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from streamlog import connectors
+from streamlog.errors import ConnectorError
 from tests.connectors.databases.helpers import run
 
 
@@ -161,7 +162,10 @@ def check_instalments(cluster, column, cut, stretch, reader, seed, caplog):
         file_number += generator.random() < 0.8  # otherwise the last file grows
         write_rows(Path(f"daily/part-{file_number}"), rows[start:end], column.format)
         if end == len(rows) or generator.random() < 0.8:  # otherwise a run reads several files
-            run_import(cluster, "daily", reader, column.format, key=key)
+            try:
+                run_import(cluster, "daily", reader, column.format, key=key)
+            except ConnectorError as error:  # such a file is read once a later one has shown the order
+                assert "ambiguous dates" in str(error) and end < len(rows)
     daily = reader.read(cluster, "daily")
     if "before a file decided its type" in caplog.text:
         assert daily == {number: cell or None for number, cell in rows}

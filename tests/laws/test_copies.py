@@ -64,16 +64,14 @@ def test_copy_equals_its_source_or_a_remedy_makes_it_so(cluster, warned, source,
             pipeline.run()
         warned.take()
         pipeline.drop_target()
-    for _ in range(4):
+    try:
         pipeline.run()
-        copies = [pipeline.queried(), exported(sink, pipeline.topic)]
-        warnings = named(warned)
-        if all(copy == as_text(rows) for copy in copies):
-            assert warnings.keys() <= ABOUT_TYPES, "a false alarm"
-            return
-        assert warnings.keys() - ABOUT_TYPES, f"{copies} differ from the source without a warning"
-        pipeline.follow(warnings)
-    pytest.fail("the remedies did not correct the copy")
+    except ConnectorError as error:
+        assert "input-skipped" in named(warned)
+        pipeline.follow(str(error))
+        pipeline.run()
+    assert pipeline.queried() == exported(sink, pipeline.topic) == as_text(rows)
+    assert named(warned).keys() <= ABOUT_TYPES
 
 
 def test_time_that_is_named_as_the_key_keeps_each_version_without_a_warning(cluster):
@@ -152,16 +150,15 @@ def test_unusable_file_deletes_nothing(cluster, warned, monkeypatch, download, k
     pipeline.run()
     Path(f"in.{format}").write_text(content)
     pipeline.options |= options
-    pipeline.run()
+    pipeline.failure(warned)
     assert pipeline.queried() == as_text(FIRST_ROWS)
-    assert "input-skipped" in named(warned)
 
 
 @cells(
     program={
-        "daily_keyed": ({"key": "id"}, [(3, 30, FRIDAY)], [(1, 10), (2, 20), (3, 30)]),
+        "daily_keyed": ({"key": "id", "append": True}, [(3, 30, FRIDAY)], [(1, 10), (2, 20), (3, 30)]),
         "daily_appended": ({"append": True}, [(3, 30, FRIDAY)], [(1, 10), (2, 20), (3, 30)]),
-        "imported_again": ({"key": "id"}, SECOND_RUNS["update"][0], [(1, 11), (2, 20)]),
+        "imported_again": ({"key": "id", "append": True}, SECOND_RUNS["update"][0], [(1, 11), (2, 20)]),
         "corrections": ({"key": "id", "append": True}, [(2, 21, FRIDAY)], [(1, 10), (2, 21)]),
     },
     format={name: name for name in ("csv", "json", "parquet")},
@@ -183,7 +180,7 @@ def test_correct_imports_get_no_warning(cluster, program, format):
     name={"same_name": "in", "new_name": "next"},
     intent={name: name for name in ("unknown", "replace", "append", "table")},
 )
-def test_corrected_file_in_a_declared_topic_replaces_rows_or_warns(
+def test_corrected_file_in_a_declared_topic_replaces_rows_or_is_an_event(
     cluster, warned, format, key, name, intent
 ):
     def copy(topic, name, rows):
@@ -198,12 +195,17 @@ def test_corrected_file_in_a_declared_topic_replaces_rows_or_warns(
     cluster.declare_topic("first", key=key, value=Row, table=intent == "table", partitions=2, retention_ms=-1)
     copy("first", "in", FIRST_ROWS)
     assert not named(warned)
-    copy("first", name, rows)
-    if warning := {"unknown": "import-repeats-key", "replace": "import-keeps-old-rows"}.get(intent):
-        assert "a new topic that is declared with table=True" in named(warned)[warning]
+    if intent == "replace" or (intent, name) == ("unknown", "in"):
+        with pytest.raises(
+            ConnectorError, match="table=True" if intent == "replace" else "has replaced a file"
+        ):
+            copy("first", name, rows)
+        warned.take()
         cluster.declare_topic("second", key=key, value=Row, table=True, partitions=2, retention_ms=-1)
         copy("second", name, rows)
-    expected = as_text(FIRST_ROWS + rows if intent == "append" else rows)
+    else:
+        copy("first", name, rows)
+    expected = as_text(rows if intent == "table" or pipeline.topic == "second" else FIRST_ROWS + rows)
     assert pipeline.queried() == exported("sqlite", pipeline.topic) == expected
 
 
@@ -314,7 +316,7 @@ def test_apostrophe_of_an_export_is_reported_by_the_import(cluster, warned, text
 
     cluster.declare_topic("people", value="json", partitions=2).write({"id": 1, "n": text})
     assert round_trip("first", True) == [("1", f"'{text}")]
-    message = named(warned)["file-misread"]
+    [message] = warned.take()
     assert "--no-escape-formulas" in message and "--types n=string" in message
     Path("first.csv").unlink()
     if remedy:
@@ -366,26 +368,18 @@ def test_ambiguous_dates_are_reported_if_earlier_files_do_not_decide(cluster, wa
     for name, day in zip("ab", earlier, strict=False):
         import_cells(cluster, f"{name}.csv", [day], paths="*.csv", key=key)
     assert not named(warned)
-    import_cells(cluster, "c.csv", ["03/02/2026"], paths="*.csv", key=key)
-    assert "ambiguous dates" in named(warned)["file-misread"]
-
-
-@cells(remedy={"four_digits": False, "confirm": True})
-def test_short_year_in_the_wrong_century_is_reported(cluster, warned, remedy):
-    import_cells(cluster, "in.csv", ["3/14/68", "4/22/90"])
-    message = named(warned)["file-misread"]
-    assert "2068" in message and "four-digit years" in message and "--types n=date" in message
-    first, types, expected = ("3/14/68", {"n": "date"}, 2068) if remedy else ("3/14/1968", None, 1968)
-    pipeline = import_cells(cluster, "new.csv", [first, "4/22/1990"], topic="second", types=types)
-    assert pipeline.queried() == [("new0", f"{expected}-03-14"), ("new1", "1990-04-22")]
+    with pytest.raises(ConnectorError, match="ambiguous dates"):
+        import_cells(cluster, "c.csv", ["03/02/2026"], paths="*.csv", key=key)
+    warned.take()
 
 
 def test_replacing_file_with_an_unfit_row_names_the_row(cluster, warned):
     cluster.declare_topic(
         "first", key=str, value=make_dataclass("Row", [("n", int)]), table=True, partitions=2, retention_ms=-1
     )
-    import_cells(cluster, "in.csv", [1, "many", 3], key="id", replace=True)
-    assert "the key 'in1', so no rows were replaced" in named(warned)["input-skipped"]
+    with pytest.raises(ConnectorError, match="the key 'in1', so no rows were replaced"):
+        import_cells(cluster, "in.csv", [1, "many", 3], key="id", replace=True)
+    warned.take()
 
 
 def test_deleting_rows_by_a_column_needs_the_key_in_the_import(cluster, warned):

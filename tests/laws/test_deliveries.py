@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shutil
 from itertools import count, permutations
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors
+from streamlog.client.services.internals import is_remote
 from streamlog.errors import ConnectorError
 from tests.connectors.importing import copy
 from tests.laws.cells import cells
@@ -98,7 +98,7 @@ def test_new_column_that_an_option_names_gets_no_warning(cluster):
 
 
 def test_download_that_undoes_a_correction_is_imported(cluster):
-    pipeline = folder_import(cluster, "csv", "sqlite", key="id")
+    pipeline = folder_import(cluster, "csv", "sqlite", key="id", append=True)
     for version, price in enumerate([10, 11, 10]):
         deliver("in/2026-01-01.csv", [(1, price)])
         os.link("in/2026-01-01.csv", f".{version}")  # prevents the reuse of its inode
@@ -112,25 +112,21 @@ def test_download_that_undoes_a_correction_is_imported(cluster):
     order={"".join(map(str, days)): days for days in permutations([1, 2, 3])},
     runs=axis("one_run", "daily_runs"),
 )
-def test_latest_day_wins_or_a_late_file_is_reported(cluster, warned, format, name, order, runs):
+def test_latest_day_wins(cluster, format, name, order, runs):
     pipeline = folder_import(cluster, format, "sqlite", key="id", append=True)
     for day in order:
         deliver(f"in/{name.format(day)}.{format}", [(1, day)])
         if runs == "daily_runs":
             pipeline.run()
     pipeline.run()
-    if runs == "daily_runs" and order != (1, 2, 3):
-        assert "into a new topic in one run" in named(warned)["import-repeats-key"]
-        pipeline.topic = "second"
-        pipeline.run()
-    assert exported("sqlite", pipeline.topic) == as_text([(1, 3)])
+    assert pipeline.queried() == exported("sqlite", "first") == as_text([(1, 3)])
 
 
 @cells(names={"numbers": ["p.2", "p.1", "p"], "dates": ["p-2026-01-01", "p-2026-01-02", "p"]})
 def test_rotated_files_keep_their_order(cluster, names):
     for number, name in enumerate(names):
         deliver(f"in/{name}.csv", [(1, number)])
-    folder_import(cluster, "csv", key="id").run()
+    folder_import(cluster, "csv", key="id", append=True).run()
     assert [json.loads(record.value)["n"] for record in cluster.topic("first").read()] == ["0", "1", "2"]
 
 
@@ -165,11 +161,11 @@ def test_corrected_day_without_a_key_is_reported(cluster, warned, format, name, 
     pipeline.run()
     assert not named(warned)
     deliver(first, [(1, 10), (2, 21)])
-    pipeline.run()
-    message = named(warned)["import-keeps-old-rows"]
-    assert "all current files into a new topic with --replace" in message
+    message = pipeline.failure(warned)
+    assert "the current files into a new topic with --replace" in message
     assert "only new rows, add --append" in message
-    pipeline.run()
+    assert pipeline.failure(warned) == message
+    assert pipeline.queried() == as_text([*ROWS, (3, 30)])
     pipeline.topic = "second"
     pipeline.options["replace"] = True
     pipeline.run()
@@ -181,7 +177,6 @@ def test_corrected_day_without_a_key_is_reported(cluster, warned, format, name, 
         "undated": ("today.csv", "done/today.csv", {}),
         "rotated": ("2026-01-01.csv", "in/2026-01-01.csv.1", {}),
         "append": ("2026-01-01.csv", "done/2026-01-01.csv", {"append": True}),
-        "keyed": ("2026-01-01.csv", "done/2026-01-01.csv", {"key": "id"}),
     }
 )
 def test_new_rows_under_an_archived_name_get_no_warning(cluster, case):
@@ -213,8 +208,9 @@ def test_cumulative_file_is_reported(cluster, warned, format, rows, runs):
     if runs == "archived":
         os.mkdir("done")
         shutil.move(first, "done")
-    run(second if runs == "file_by_file" else "in")
-    assert "latest into a new topic with --replace" in named(warned)["import-keeps-old-rows"]
+    with pytest.raises(ConnectorError, match=r"begins with all rows of .*into a new topic with --replace"):
+        run(second if runs == "file_by_file" else "in")
+    warned.take()
     run(second, to="latest", replace=True)
     assert as_text(cluster.sql("SELECT id, n FROM latest")) == as_text([*rows, (0, 5)])
 
@@ -226,7 +222,6 @@ def test_cumulative_file_is_reported(cluster, warned, format, rows, runs):
         "one_row": ("id,n\n1,1\n", "s", {}),
         "other_series": ("id,n\n1,1\n2,2\n", "t", {}),
         "append": ("id,n\n1,1\n2,2\n", "s", {"append": True}),
-        "keyed": ("id,n\n1,1\n2,2\n", "s", {"key": "id"}),
     }
 )
 def test_other_files_with_equal_first_lines_get_no_warning(cluster, case):
@@ -238,23 +233,15 @@ def test_other_files_with_equal_first_lines_get_no_warning(cluster, case):
         folder_import(cluster, "csv", **options).run()
 
 
-@cells(format=FILE_FORMATS, options={"plain": {}, "append": {"append": True}})
-def test_keyed_file_that_returns_to_earlier_content_is_imported(cluster, format, options):
-    pipeline = folder_import(cluster, format, "sqlite", key="id", **options)
+@cells(format=FILE_FORMATS)
+def test_keyed_file_that_returns_to_earlier_content_is_imported(cluster, format):
+    pipeline = folder_import(cluster, format, "sqlite", key="id", append=True)
     for price in (5, 4, 5, 5):
         rows = [(0, price), *MANY_ROWS[:99]]
         deliver(f"in/p.{format}", rows)
         pipeline.run()
         assert exported("sqlite", "first") == as_text(rows)
     assert len(list(cluster.topic("first").read())) == 300
-
-
-def test_json_line_without_a_newline_suggests_the_format(cluster, warned):
-    Path("a.jsonl").write_text('{"id":1}\n{"id":2}')
-    copy(cluster, connectors.files("a.jsonl"))
-    assert "--format json" in named(warned)["file-not-read"]
-    copy(cluster, connectors.files("a.jsonl", format="json"), to="parsed")
-    assert len(list(cluster.topic("parsed").read())) == 2
 
 
 @cells(newline={"lf": b"\n", "crlf": b"\r\n"}, then=axis("archived", "filled"))
@@ -287,6 +274,16 @@ def test_imported_rows_expire_only_with_a_retention(cluster, file, topic):
     assert int(cluster.topic("t").config["retention.ms"]) == (10**9 if topic == "chosen" else -1)
 
 
+@cells(format={"lines": None, "json": "json"})
+def test_retention_of_the_directory_does_not_depend_on_a_word_in_the_path(cluster, format):
+    if is_remote(cluster):
+        pytest.skip("Kafka has no directory")
+    cluster.alter_config({"log.retention.ms": 10**9})
+    deliver("logs/audit_log.jsonl", ROWS)
+    copy(cluster, connectors.files("logs", format=format))
+    assert cluster.topic("t").config["retention.ms"] == "-1"
+
+
 @cells(path={"extension": "app.log", "folder": "logs/app.jsonl", "name": "audit_log.jsonl"})
 def test_logs_are_kept_too(cluster, path):
     deliver(path, ROWS)
@@ -307,9 +304,11 @@ def test_renamed_column_is_reported(cluster, warned, format, rows, runs):
     if runs in ("daily_runs", "declared_json"):
         pipeline.run()
     deliver(f"in/2.{format}", [(0, 100)], ("id", "n eur"))
+    assert "--types 'n eur=string'" in pipeline.failure(warned)
+    pipeline.options["types"] = {"n eur": "integer"}
     pipeline.run()
-    both = re.search(r"COALESCE\(.*?\)", named(warned)["file-misread"])[0]
-    [total] = cluster.sql(f"SELECT SUM({both}) AS n FROM first")
+    assert all("1.csv" in message for message in warned.take())  # the option is new to that file
+    [total] = cluster.sql('SELECT SUM(COALESCE(n, "n eur")) AS n FROM first')
     assert total["n"] == 100 + sum(n for _, n in rows)
 
 
@@ -346,14 +345,14 @@ def test_rewritten_parquet_partition_is_reported(cluster, warned, history):
     if history == "emptied_first":
         pipeline.run()
     deliver(third, [(1, 11)])
-    pipeline.run()
     if history in ("rewritten", "emptied_first", "spark"):
-        assert "into a new topic with --replace" in named(warned)["import-keeps-old-rows"]
+        assert "into a new topic with --replace" in pipeline.failure(warned)
         pipeline.topic = "second"
         pipeline.options["replace"] = True
         pipeline.run()
         assert pipeline.queried() == as_text([(1, 11)])
     else:
+        pipeline.run()
         assert pipeline.queried() == as_text([*ROWS, (1, 11)])
 
 

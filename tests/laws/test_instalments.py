@@ -12,7 +12,7 @@ from tests.laws.cells import cells
 from tests.laws.instalments import COLUMNS, CUTS, READERS, STRETCHES, check_instalments
 
 ABOUT_TYPES = (
-    "[file-misread]",
+    "[input-skipped]",
     "[column-became-text]",
 )
 

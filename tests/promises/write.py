@@ -24,6 +24,7 @@ from tests.promises.connectors import start_connectors
 from tests.promises.descriptions import start_descriptions
 from tests.promises.directories import write_directories
 from tests.promises.events import start_events
+from tests.promises.exports import start_exports
 from tests.promises.files import start_files
 from tests.promises.imports import start_imports
 from tests.promises.indexed_topics import start_indexed_topics
@@ -67,6 +68,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "connectors": start_connectors,
         "descriptions": start_descriptions,
         "events": start_events,
+        "exports": start_exports,
         "files": start_files,
         "imports": start_imports,
         "indexed-topics": start_indexed_topics,

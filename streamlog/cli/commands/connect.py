@@ -146,8 +146,8 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--complete",
         action="store_true",
-        help="treat input files as complete: also copy a last line that has no newline, "
-        "and the last record with --first-line",
+        help="treat input files as complete: do not wait for the newline of the last line, "
+        "or for the end of the last record with --first-line",
     )
     parser.add_argument(
         "--no-escape-formulas",
@@ -233,7 +233,9 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         help="columns of the input files or tables that must not be stored; TABLE.COLUMN selects one table",
     )
     parser.add_argument(
-        "--strip-cr", action="store_true", help="remove the carriage returns of Windows line endings"
+        "--strip-cr",
+        action=argparse.BooleanOptionalAction,
+        help="remove the carriage returns of Windows line endings (default: from files that are new to the connector)",
     )
 
 
@@ -312,7 +314,6 @@ def _copy(
             if interrupts.requested is not None and isinstance(end, Source):
                 end.report_unread()
         _note_growing_files(ends, terminal)
-        _report_skipped(ends, is_fatal=not worker.failures and not interrupts.exit_code)
         worker.check()
         return interrupts.exit_code
 
@@ -336,17 +337,6 @@ def _note_growing_files(ends: list[Any], terminal: Terminal) -> None:
 
     for path in sorted(path for end in ends if isinstance(end, FileSource) for path in end.growing):
         terminal.note(f"streamlog: {GROWING_MESSAGE % path}")
-
-
-def _report_skipped(ends: list[Any], is_fatal: bool) -> None:
-    """Fail the command if a file source has skipped any input. Its warnings have named each item."""
-    from streamlog.connectors.files.file_source import FileSource
-
-    sources = [end for end in ends if isinstance(end, FileSource) and end.skipped]
-    if sources and is_fatal:
-        count = sum(source.skipped for source in sources)
-        items = "1 file or line was" if count == 1 else f"{count} files or lines were"
-        raise CommandError(f"the copy is incomplete: {items} skipped")
 
 
 def _wait(cluster: Cluster, worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:

@@ -104,7 +104,7 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--raw",
         action="store_true",
-        help="do not decompress files, decode UTF-16 or strip byte order marks (as with --key-file and "
+        help="do not decompress files or strip byte order marks (as with --key-file and "
         "--whole-file), and do not check or convert records for a declared topic",
     )
     parser.add_argument(
@@ -138,7 +138,14 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     maker = _record_maker(arguments)
     options = _csv_options(arguments)
     report = _Report(terminal)
-    sources = [LineSource(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
+    sources = [
+        LineSource(name, is_raw=is_raw, report=report, encoding=options.encoding)
+        for name in arguments.files or [STDIN]
+    ]
+    if is_raw and options.encoding:
+        raise UsageError(
+            "--encoding cannot be used with --raw, --key-file or --whole-file, which store bytes"
+        )
     sizes = [source.size_bytes() for source in sources]
     total = sum(size for size in sizes if size) if all(sizes) else None
     if any(source.is_stdin for source in sources) and sys.stdin.isatty():

@@ -30,9 +30,8 @@ from streamlog.client.services.internals import internal_producer
 from streamlog.client.topics.topic import Topic
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
-from streamlog.files import line_ending_warning
-from streamlog.files.binary_files import NUL_WARNING, reject_known_formats
-from streamlog.files.documents import Documents, Entries
+from streamlog.files.binary_files import NO_NEWLINE, reject_known_formats
+from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
@@ -133,8 +132,14 @@ class Production:
         try:
             if self._arguments.whole_file:
                 yield from self._whole_file(source, chunks)
+            elif self._maker.is_json:
+                yield from self._documents(source, chunks)
             else:
                 yield from self._rows(source, chunks) if self._maker.has_rows else self._lines(source, chunks)
+        except LineTooLong as error:
+            raise CommandError(
+                f"{self._too_long(source, error.args[0])}. {self._describe_written()}"
+            ) from None
         except UnsupportedOperationError as error:
             raise CommandError(f"{source.title} {error}. {self._describe_written()}") from error
         except CommandError as error:
@@ -175,30 +180,27 @@ class Production:
         types = TopicTypes.of(self._cluster, self._topic)
         return self._csv_options._replace(states=ColumnStates(types.state), earlier_order=types.date_order)
 
+    def _documents(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
+        from streamlog.cli.records.row_input import json_entries
+
+        for entries in json_entries(
+            source, chunks, self._arguments.items, self._interrupts, self._line_bytes_max
+        ):
+            self.bytes += sum(map(len, entries.contents)) + len(entries.contents)
+            yield entries
+
     def _lines(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        documents = Documents(self._arguments.items) if self._maker.is_json else None
         number = 1
-
-        def fits(start: bytes, size_bytes: int) -> bool:
-            """A JSON array may be longer than the limit, because each element becomes a record."""
-            if size_bytes <= self._line_bytes_max or self._arguments.items is not None:
-                return True
-            return documents is not None and [*documents.unfinished[:1], start][0].lstrip().startswith(b"[")
-
         try:
-            for lines, is_unterminated in split_lines(chunks, self._interrupts, fits):
+            for lines, is_unterminated in split_lines(chunks, self._interrupts, self._line_bytes_max):
                 entries = Entries(range(number, number + len(lines)), lines, is_unterminated)
                 if number == 1:
                     self._check_first_line(source, lines[0], is_unterminated)
                 number += len(lines)
                 self.bytes += sum(map(len, lines)) + len(lines) - is_unterminated
-                yield (
-                    self._maker.without_blank_lines(entries) if documents is None else documents.take(entries)
-                )
+                yield self._maker.without_blank_lines(entries)
         except LineTooLong:
-            raise self._too_long(source, number) from None
-        if documents is not None and self._interrupts.requested is None:
-            yield documents.end()
+            raise LineTooLong(number) from None
 
     def _too_long(self, source: LineSource, line: int | None) -> CommandError:
         return CommandError(
@@ -280,7 +282,7 @@ class Production:
     # -- reporting -------------------------------------------------------------------------------------------
 
     def _check_first_line(self, source: LineSource, line: bytes, is_only: bool) -> None:
-        """Reject a file that is not text. Warn about NUL bytes and line endings that remain in the records."""
+        """Reject a file that is not text. Note the line endings that remain in the records."""
         if self._arguments.raw or self._arguments.key_file:
             return
         try:
@@ -289,8 +291,10 @@ class Production:
             raise CommandError(
                 f"{source.title} {error}. Use --whole-file or --raw to store its bytes"
             ) from error
-        message = NUL_WARNING if b"\0" in line else line_ending_warning(line, is_only)
-        if message is not None and (is_only or not self._maker.is_json):
+        if is_only and b"\r" in line[:-1]:
+            self._terminal.note(f"streamlog: {source.title} {NO_NEWLINE}")
+        elif line.endswith(b"\r"):
+            message = "has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
             self._terminal.note(f"streamlog: {source.title} {message}")
 
     def _warn_of_retention(self, source: LineSource, group: Entries, records: list[Any]) -> None:

@@ -60,7 +60,9 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
         help="CSV: a cell that means NULL in every column, including text columns; may be repeated",
     )
     parser.add_argument(
-        "--encoding", metavar="NAME", help="CSV: the encoding of files that are not UTF-8 (default cp1252)"
+        "--encoding",
+        metavar="NAME",
+        help="the encoding of the input files, such as cp1252 or utf-16 (default utf-8)",
     )
     parser.add_argument(
         "--items",

@@ -1,6 +1,6 @@
 """Read lines from files and stdin, preserving every byte.
 
-Compressed and UTF-16 files are decoded (see `files`), and other input is left unchanged. Only the newline
+Files are decompressed and decoded as in `files`, and other input is left unchanged. Only the newline
 byte ends a line: `\\r`, NUL and invalid UTF-8 are part of it. A last line without a newline is marked with
 the LINE_END header, so that writing the values out again reproduces the input exactly.
 """
@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.errors import DamagedFileError, UnsupportedOperationError
-from streamlog.files import Report, content_of
+from streamlog.files import Report, content_of, open_binary
 from streamlog.record import Record
 from streamlog.runtime import platform
 
@@ -42,12 +42,15 @@ def expand_patterns(names: Iterable[str]) -> list[str]:
 class LineSource:
     """One input: a file, or stdin."""
 
-    def __init__(self, name: str, *, is_raw: bool = False, report: Report | None = None) -> None:
+    def __init__(
+        self, name: str, *, is_raw: bool = False, report: Report | None = None, encoding: str | None = None
+    ) -> None:
         """Create a source. `is_raw` disables decompression and decoding. For `report`, see `files`."""
         self.name = name
         self.is_stdin = name == STDIN
         self._is_raw = is_raw
         self._report = report
+        self._encoding = encoding
         self._file: BinaryIO | None = None
 
     @property
@@ -86,6 +89,11 @@ class LineSource:
         except OSError as error:
             raise unreadable(self.title, error) from error
 
+    def reread(self) -> Iterator[bytes]:
+        """Yield the whole content of a regular file again."""
+        with open_binary(self.name, encoding=self._encoding) as file:
+            yield from iter(partial(file.read, _CHUNK_BYTES), b"")
+
     def is_idle(self) -> bool:
         """Return whether the input is a pipe or terminal that delivers nothing for a short while."""
         try:
@@ -94,7 +102,7 @@ class LineSource:
             return False
 
     def _content(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        return chunks if self._is_raw else content_of(chunks, self.title, self._report)
+        return chunks if self._is_raw else content_of(chunks, self.title, self._report, self._encoding)
 
 
 def unreadable(name: str, error: OSError) -> CommandError:
@@ -131,13 +139,12 @@ class LineTooLong(Exception):
 
 
 def split_lines(
-    chunks: Iterator[bytes], interrupts: Interrupts, fits: Callable[[bytes, int], bool] = lambda *_: True
+    chunks: Iterator[bytes], interrupts: Interrupts, bytes_max: int = sys.maxsize
 ) -> Iterator[tuple[list[bytes], bool]]:
     """Yield `(lines, is_unterminated)` as chunks arrive. The lines have no trailing newlines.
 
     `is_unterminated` is true only for a final line without a newline, which is yielded alone. After an
-    interrupt, the incomplete remainder is dropped. `fits` is called with the start and the size so far of an
-    incomplete line. If it returns false, `LineTooLong` is raised.
+    interrupt, the incomplete remainder is dropped. An incomplete line of more than `bytes_max` raises `LineTooLong`.
     """
     rest: list[bytes] = []  # joined only once, because a line may span thousands of chunks
     size = 0
@@ -149,7 +156,7 @@ def split_lines(
             rest = [last] if (last := lines.pop()) else []
             size = len(last)
             yield lines, False
-        elif not fits(rest[0], size):
+        elif size > bytes_max:
             raise LineTooLong
     if any(rest) and interrupts.requested is None:
         yield [b"".join(rest)], True

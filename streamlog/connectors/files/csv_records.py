@@ -2,19 +2,19 @@
 
 RFC 4180 allows a last row without a newline, but such a row may also be half written. It is taken once the
 file is finished and the row has a cell for every column. If the row then continues after all, it is copied
-again in full with a warning, and from then on the rows of that file wait for their newline.
+again in full, and from then on the rows of that file wait for their newline.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from copy import deepcopy
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final
 
+from streamlog.files.bad_rows import BadRow
 from streamlog.files.column_types import HEADER
 from streamlog.files.csv_options import CsvOptions
-from streamlog.files.csv_reader import BATCH_BYTES, CsvReader, Exclusion
+from streamlog.files.csv_reader import BATCH_BYTES, CsvReader
 from streamlog.record import Headers, Record
 
 FINISHED_MS: Final = 10_000
@@ -30,9 +30,11 @@ class CsvRecords:
         self,
         log: dict[str, Any],
         options: CsvOptions,
-        warn: Callable[[str], object],
+        note: Callable[[str], object],
+        bad_rows: list[BadRow],
         is_finished: bool = False,
-        exclusion: Exclusion | None = None,
+        excludes: Callable[[str], bool] | None = None,
+        reread: Callable[[], Iterable[bytes]] | None = None,
     ) -> None:
         """Create a splitter.
 
@@ -40,16 +42,19 @@ class CsvRecords:
             log: The stored state of the file. In addition to the entries of `CsvReader`, this class owns
                 `open_row`: the last row, if it was taken without a newline, or False if that proved wrong.
             options: The user's options.
-            warn: A callback for warnings about the file.
+            note: A callback for messages about the file.
+            bad_rows: The list to which rejected rows are added.
             is_finished: Whether the file has not changed for `FINISHED_MS`.
-            exclusion: The columns whose cells must not be stored, not even in `open_row`.
+            excludes: Matches the columns whose cells must not be stored, not even in `open_row`.
+            reread: See `CsvReader`.
         """
         self._log = log
-        self._warn = warn
+        self._note = note
+        self._bad_rows = bad_rows
         self._is_finished = is_finished
         self._options = options
-        self._reader = CsvReader(log, options, warn, exclusion)
-        self._open_row_bytes_max = OPEN_ROW_BYTES_MAX if exclusion is None else 0
+        self._reader = CsvReader(log, options, note, excludes, reread)
+        self._open_row_bytes_max = OPEN_ROW_BYTES_MAX if excludes is None else 0
 
     def __call__(
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
@@ -65,10 +70,11 @@ class CsvRecords:
         batch = self._reader.read(content, takes_line or takes_open_row, takes_record, takes_open_row)
         if batch.size <= len(start):
             return [], 0
+        self._bad_rows += batch.bad
         if continues:
             self._log["open_row"] = False
             outcome = "it was copied again in full" if start else "the rest became a separate record"
-            self._warn(f"continued its last row after that row was copied without a newline; {outcome}")
+            self._note(f"continued its last row after that row was copied without a newline; {outcome}")
         elif takes_open_row and content[batch.size - 1] not in b"\r\n":
             is_short = len(batch.last_row) <= self._open_row_bytes_max
             self._log["open_row"] = batch.last_row.decode("latin-1") if is_short else ""
@@ -81,27 +87,17 @@ class CsvRecords:
         ]
         return records, batch.size - len(start)
 
-    def would_take(self, remainder: bytes) -> bool:
-        """Return whether the unread end of the file will give a row once the file is finished."""
-        records, _ = self._preview(remainder)
-        return bool(records)
-
     def is_only_header(self, remainder: bytes) -> bool:
         """Return whether nothing has been read yet, and the file has only complete lines without data."""
         if "layout" in self._log or not remainder.endswith(b"\n"):
             return False
-        return self._preview(remainder) == ([], len(remainder))
-
-    def _preview(self, remainder: bytes) -> tuple[list[Record], int]:
-        """Split the unread end as if the file were finished. Change nothing."""
         options = self._options._replace(states=None, earlier_order=None)
-        trial = CsvRecords(deepcopy(self._log), options, lambda message: None, is_finished=True)
-        return trial(remainder, (), takes_line=False, takes_record=True)
+        batch = CsvReader({}, options, lambda message: None).read(remainder, False, True)
+        return batch.size == len(remainder) and not (batch.values or batch.bad)
 
     def look(self, head: bytes) -> None:
         """Detect the header and types of a file that was previously read as plain lines."""
         self._reader.read(head, b"\n" not in head, takes_record=True)
-        self._log.pop("lines", None)
 
 
 @lru_cache(64)

@@ -4,12 +4,13 @@
     cp -r project copy                                    each log moves along with the data directory
 
 This happens when a source starts. A position records where it was written, so that its paths can be translated.
-Content must still confirm each match. Two connectors that the user has named stay independent, with a warning.
+Content must still confirm each match. Of two connectors that the user has named, the second one stops.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
@@ -17,14 +18,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
+from streamlog.connectors.files.source_options import FileOptions
 from streamlog.connectors.old_positions import SHARES_FIELD, is_log, upgraded_files
 from streamlog.connectors.running.positions import Position, stored_positions
 from streamlog.connectors.running.standby import runner_of
-from streamlog.errors import StreamlogError
+from streamlog.errors import ConnectorError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -67,15 +68,17 @@ class EarlierReads:
         self._cluster = cluster
         self._name = name
         self._topic = topic
-        self._is_filtered = is_filtered
+        self.is_filtered = is_filtered
+        self._is_append = False
         self.logs_of_others: list[Log] = []
         """The logs that the topic's other sources had read when `resume` was called."""
 
     def resume(
-        self, position: Position, listing: Listing, parsing: str, has_generated_name: bool
+        self, position: Position, listing: Listing, options: FileOptions, has_generated_name: bool
     ) -> dict[str, Any]:
         """Return the source's position with current paths, and with the furthest log for each listed file."""
-        here = self._origin(parsing)
+        here = self._origin(options.parsing)
+        self._is_append = options.append
         shares = has_generated_name or position.get(SHARES_FIELD, False)
         files = _Files(listing, here)
         logs = logs_in(position)
@@ -83,7 +86,7 @@ class EarlierReads:
         has_moved = origin.store != here.store
         changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}
         logs |= changed
-        self._check_parsing(origin, here, changed.values())
+        self._check_parsing(origin, here, logs.values())
         names = {log.name for log in logs.values()}
         numbers = {log.inode or log.lineage: number for number, log in logs.items()}
         last = max(map(int, logs), default=0)
@@ -91,7 +94,7 @@ class EarlierReads:
             own = numbers.get(log.inode or log.lineage)
             if not may_adopt:
                 if own is None and files.hold(log):
-                    self._warn(f"connector {other!r} has already copied {log.path}")
+                    raise self._copied_twice(other, f"has already copied {log.path}")
             elif own is not None:
                 if log.progress != logs[own].progress and files.rank(log) > files.rank(logs[own]):
                     logs[own] = changed[own] = log
@@ -109,13 +112,13 @@ class EarlierReads:
         self.logs_of_others = []
         for (name, topic), position in file_positions(self._cluster).items():
             origin = _origin_of(position, here)
-            if topic != self._topic or name == self._name or origin.is_filtered or self._is_filtered:
+            if topic != self._topic or name == self._name or origin.is_filtered or self.is_filtered:
                 continue
             stored = logs_in(position)
             self.logs_of_others += stored.values()
             logs = [log for _, log in files.translated(stored, origin, is_first)]
-            if logs and is_shared(self._cluster) and runner_of(self._cluster, name):
-                self._warn(f"connector {name!r} is running, and also copies new lines of {logs[0].path}")
+            if logs and is_first and is_shared(self._cluster) and runner_of(self._cluster, name):
+                raise self._copied_twice(name, f"is running, and copies {logs[0].path}")
             may_adopt = shares or position.get(SHARES_FIELD, False)
             if is_first and may_adopt:
                 self._check_parsing(origin, here, logs)
@@ -127,22 +130,30 @@ class EarlierReads:
         if not directory.in_memory and os.path.isdir(directory.location):
             store = os.path.realpath(directory.location), os.stat(directory.location).st_ino
         try:
-            origin = Origin(os.getcwd(), store, self._is_filtered, parsing)
+            origin = Origin(os.getcwd(), store, self.is_filtered, parsing)
             msgspec.json.encode(origin)
         except (OSError, UnicodeError):  # the working directory was deleted, or a path is not UTF-8
-            return Origin("", None, self._is_filtered, parsing)
+            return Origin("", None, self.is_filtered, parsing)
         return origin
 
     def _check_parsing(self, origin: Origin, here: Origin, logs: Iterable[Log]) -> None:
-        if origin.parsing != here.parsing and (paths := [log.path for log in logs if log.last_mark.position]):
-            message = (
-                f"{paths[0]} was copied with {origin.parsing}, so {here.parsing} applies only to new data"
-            )
-            pitfalls.warn("file-options-changed", f"connector {self._name!r}", message, count=0)
+        before = (
+            re.sub(" ?exclude=.*", "", origin.parsing) or "no format"
+        )  # stored origins may list the exclusions
+        if before.casefold() == here.parsing.casefold() or self._is_append:
+            return
+        for log in logs:
+            if log.last_mark.position:
+                raise ConnectorError(
+                    f"{log.path} was copied to topic {self._topic!r} with {before}, but the options are now "
+                    f"{here.parsing}. Copy the files to a new topic, or use --append (append=True) to apply the "
+                    "options only to new data"
+                )
 
-    def _warn(self, problem: str) -> None:
-        pitfalls.warn(
-            "file-copied-twice", f"connector {self._name!r}", f"{problem} to {self._topic!r}", count=0
+    def _copied_twice(self, other: str, problem: str) -> ConnectorError:
+        return ConnectorError(
+            f"connector {other!r} {problem} to topic {self._topic!r}. Use only that connector for this file, or "
+            "another topic to copy it twice"
         )
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from streamlog.connectors.files.file_reports import Reports
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Record
@@ -17,13 +16,17 @@ class ExcludedFields:
         has_found: Whether rows with these columns have been imported, so that their names are known to be right.
     """
 
-    def __init__(self, columns: ExcludedColumns, reports: Reports, are_optional: bool) -> None:
+    def __init__(self, columns: ExcludedColumns, are_optional: bool) -> None:
         """Create the exclusion. `are_optional` is true for JSON, in which a later file may lack a field."""
-        self._columns, self._reports, self._are_optional = columns, reports, are_optional
+        self._columns, self._are_optional = columns, are_optional
         self.has_found = False
 
-    def removed_from(self, records: list[Record], path: str) -> list[Record]:
-        """Return records without the columns. Raise `ConnectorError` if the file does not have one of them."""
+    def removed_from(self, records: list[Record], unfit: list[Record]) -> list[Record]:
+        """Return records without the columns. Add those without fields to `unfit`, since a value may be anywhere.
+
+        Raises:
+            ConnectorError: The file does not have one of the columns.
+        """
         if not self._columns:
             return records
         rows, names = [], dict[str, msgspec.Raw]()
@@ -33,12 +36,8 @@ class ExcludedFields:
                 rows.append(self._columns.removed_from(record))
             except (msgspec.DecodeError, UnicodeError):
                 if record.value.strip():
-                    self.skip(path, "a line has no fields")
+                    unfit.append(record)
         if names and not (self._are_optional and self.has_found):
             self._columns.check_found([("", names)])
             self.has_found = True
         return rows
-
-    def skip(self, path: str, problem: str) -> None:
-        """Report a line that could have an excluded value anywhere."""
-        self._reports.skip_line(f"part of {path}", f"{problem}, so the excluded columns cannot be removed")

@@ -1,28 +1,29 @@
-"""Warn when a new export does not simply add rows: it renames a column, or replaces or repeats earlier files."""
+"""Stop a new export that does not simply add rows: it renames a column, or replaces or repeats earlier files."""
 
 from __future__ import annotations
 
 import os
-from bisect import bisect_left
-from collections import Counter
-from collections.abc import Collection, Iterable
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Iterable
 from contextlib import suppress
+from shlex import quote
 from typing import Final
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.client.reading.newest_record import newest_record
-from streamlog.connectors.files.csv_records import CsvRecords
-from streamlog.connectors.files.file_content import CHUNK_BYTES, digests_at, open_listed
-from streamlog.connectors.files.file_identity import Log, holds
+from streamlog.connectors.files.file_content import CHUNK_BYTES, open_listed
+from streamlog.connectors.files.file_identity import Log, Logs, holds
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_names import masked_name, series_of
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.errors import AuthorizationError, StreamlogError
+from streamlog.errors import AuthorizationError, ConnectorError
 from streamlog.files.csv_options import CsvOptions
+from streamlog.files.csv_reader import CsvReader
 from streamlog.files.dated_names import RANDOM_ID, DatedName, has_date
+from streamlog.files.documents import split_documents
 from streamlog.record import Record
 
 REPEATED_ROWS_MIN: Final = 2
@@ -44,26 +45,25 @@ class RenamedColumns:
         self._previous: Record | None = None
 
     def check(self, path: str, row: Record) -> None:
-        """Inspect a row of a new file."""
+        """Raise `ConnectorError` if the first row of a file has lost one column and gained another."""
         previous = self._previous or self._stored_row()
+        if previous is not None and file_of(previous) is not None:
+            previous_path = os.fsdecode(file_of(previous) or b"")
+            before = _columns(previous)
+            after = _columns(row)
+            lost = [before[name] for name in before if name not in after]
+            gained = [after[name] for name in after if name not in before and name not in self._confirmed]
+            is_same_table = (
+                masked_name(path) == masked_name(previous_path) or len(lost) == 1 < len(before) - 1
+            )
+            if lost and gained and is_same_table:
+                raise ConnectorError(
+                    f"has the column {', '.join(map(repr, gained)):.200} instead of {', '.join(map(repr, lost)):.200}, "
+                    f"which {previous_path} has. If it was renamed, restore its name, or list the topic's names "
+                    "with --columns for a CSV file. If it is new, give its type, as in "
+                    f"--types {quote(f'{gained[0]}=string')}"
+                )
         self._previous = row
-        if previous is None or file_of(previous) is None:
-            return
-        previous_path = os.fsdecode(file_of(previous) or b"")
-        before = _columns(previous)
-        after = _columns(row)
-        lost = [before[name] for name in before if name not in after]
-        gained = [after[name] for name in after if name not in before and name not in self._confirmed]
-        is_same_table = masked_name(path) == masked_name(previous_path) or 2 * len(lost) < len(before)
-        if not (lost and gained and is_same_table):
-            return
-        message = (
-            f"it has {', '.join(map(repr, gained)):.200} instead of {', '.join(map(repr, lost)):.200}, so each "
-            "of these columns is null in some rows"
-        )
-        remedy = f'If a column was renamed, query both names, as in COALESCE("{lost[0]}", "{gained[0]}")'
-        subject = f"{path} has other columns than the file before it"
-        pitfalls.warn("file-misread", subject, message, count=0, remedy=remedy)
 
     def _stored_row(self) -> Record | None:
         with suppress(AuthorizationError):  # an import may only be allowed to write
@@ -81,79 +81,80 @@ def _columns(row: Record) -> dict[str, str]:
     return {name.casefold(): name for name in fields}
 
 
-def check_rewritten_folders(new_paths: Collection[str], logs: Collection[Log]) -> None:
-    """Warn of each folder of a dataset in which files with random names have replaced all earlier ones.
+class EarlierFiles:
+    """The files that a topic has received, indexed for one scan."""
 
-    An inbox whose files are deleted after their import has the same history. So the folder must be a partition,
-    such as `day=2026-01-05`, or have the marker of a Spark job.
-    """
-    folders = {os.path.dirname(path) for path in new_paths if RANDOM_ID.search(os.path.basename(path))}
-    if not folders:
-        return
-    earlier = [log for log in logs if log.path not in new_paths and log.last_mark.position]
-    folders &= {os.path.dirname(log.path) for log in earlier if log.is_gone}
-    folders -= {os.path.dirname(log.path) for log in earlier if not log.is_gone}
-    for folder in sorted(folders):
-        if "=" in os.path.basename(folder) or os.path.exists(os.path.join(folder, "_SUCCESS")):
-            pitfalls.warn(
-                "import-keeps-old-rows",
-                f"the files in {folder or os.curdir} were replaced",
-                "the topic also keeps the rows of the earlier files",
-                count=0,
-                remedy="Import the whole dataset into a new topic with --replace (replace=True). If the files have "
-                "only new rows, add --append (append=True)",
-            )
+    def __init__(self, logs: Logs, others: Iterable[Log]) -> None:
+        """Index the logs of a source, and the `others` of the topic's other sources."""
+        self._logs = logs
+        self._by_name: dict[str, list[str]] = defaultdict(list)
+        self._by_folder: dict[str, list[str]] = defaultdict(list)
+        self._by_series: dict[str, list[tuple[tuple[str, ...], Log]]] = defaultdict(list)
+        for log in others:
+            self._add_to_series(log)
+        for number in logs.by_number:
+            self.add(number)
 
+    def add(self, number: str) -> None:
+        """Add one of the source's logs, if any of it has been read."""
+        log = self._logs[number]
+        if log.last_mark.position and not log.is_copy:
+            self._by_name[log.name].append(number)
+            self._by_folder[os.path.dirname(log.path)].append(number)
+            self._add_to_series(log)
 
-def corrected_paths(new_files: Iterable[ListedFile], logs: Iterable[Log]) -> list[str]:
-    """Return the dated paths from which other content was read before, wherever that is now.
+    def _add_to_series(self, log: Log) -> None:
+        name = DatedName.of(log.link or log.name)
+        if name.dates and log.last_mark.position:
+            insort(self._by_series[name.series], (name.dates, log), key=lambda entry: entry[0])
 
-    A name without a date may be reused for new rows. So may that of a file which was rotated to a numbered name.
-    """
-    versions = Counter(
-        log.name
-        for log in logs
-        if log.last_mark.position and not log.is_copy and not series_of(log.path, log.name)
-    )
-    return [file.path for file in new_files if versions[file.path] > 1 and has_date(file.path)]
+    def is_late(self, path: str) -> bool:
+        """Return whether a file of the same series with a later date has been read."""
+        name = DatedName.of(path)
+        return any(name.dates < dates for dates, _ in self._by_series[name.series][-1:])
 
+    def replacement(self, file: ListedFile) -> str | None:
+        """Describe how a new file replaces earlier ones, if it does.
 
-def check_cumulative_files(
-    new_files: Iterable[ListedFile], logs: Iterable[Log], csv: CsvOptions | None
-) -> None:
-    """Warn of the first new file that extends the previous one of its series. `csv` is None for JSON Lines."""
-    by_name = {DatedName.of(log.name): log for log in logs if log.last_mark.position}
-    names = sorted(by_name)
-    for file in new_files:
+        A name without a date may be reused for new rows once its file has left. So may any name whose file was rotated.
+        """
+        logs = self._logs
+        for number in sorted(self._by_name[file.path], key=int)[-1:]:
+            log = logs[number]
+            is_lost = not (logs.has_file(number) or log.is_gone) and log.may_have_more
+            if is_lost or log.is_overwritten or (has_date(file.path) and not series_of(log.path, log.name)):
+                return "has replaced a file that was imported from the same path"
+        # An inbox whose files are deleted after their import has the same history as a dataset that was written
+        # again. So the folder must be a partition, such as `day=2026-01-05`, or have the marker of a Spark job.
+        folder, name = os.path.split(file.path)
+        is_dataset = RANDOM_ID.search(name) and (
+            "=" in os.path.basename(folder) or os.path.exists(os.path.join(folder, "_SUCCESS"))
+        )
+        if is_dataset and self._by_folder[folder] and not any(map(logs.has_file, self._by_folder[folder])):
+            return "has replaced the files that were imported from its folder"
+        return None
+
+    def repetition(self, file: ListedFile, csv: CsvOptions | None) -> str | None:
+        """Describe how a new file repeats the previous one of its series, if it does. `csv` is None for JSON."""
         name = DatedName.of(file.path)
-        index = bisect_left(names, name)
-        if not index or not names[index - 1].precedes(name):
-            continue
-        previous = by_name[names[index - 1]]
-        with suppress(OSError, StreamlogError):  # the file may have been archived since it was read
-            if _extends(file, previous, csv):
-                pitfalls.warn(
-                    "import-keeps-old-rows",
-                    f"{file.path} begins with all rows of {previous.name}",
-                    "they are copied again",
-                    count=0,
-                    remedy="If each file has all rows so far, import only the latest into a new topic with "
-                    "--replace (replace=True). If it has only new rows, add --append (append=True)",
-                )
-                return
+        series = self._by_series[name.series]
+        index = bisect_left(series, name.dates, key=lambda entry: entry[0])
+        if index and _repeats(file, series[index - 1][1], csv):
+            return f"begins with all rows of {series[index - 1][1].name}"
+        return None
 
 
-def _extends(file: ListedFile, log: Log, csv: CsvOptions | None) -> bool:
-    """Return whether a file has a log's rows and then others. A common header is not enough."""
+def _repeats(file: ListedFile, log: Log, csv: CsvOptions | None) -> bool:
+    """Return whether a file begins with a log's rows. A common header is not enough."""
     size = log.last_mark.position
-    if not holds(file, log) or not digests_at(file, [size + 1]):
+    if not holds(file, log):
         return False
     if size > CHUNK_BYTES:
         return True
     with open_listed(file) as content:
         repeated = content.read(size)
+    repeated = repeated.decode("latin-1").encode()  # the rows are only counted, so any encoding will do
     if csv is None:
-        return len(repeated.strip().splitlines()) >= REPEATED_ROWS_MIN
-    split = CsvRecords({}, csv._replace(states=None, earlier_order=None), lambda message: None)
-    rows, _ = split(repeated, (), takes_line=True, takes_record=True)
-    return len(rows) >= REPEATED_ROWS_MIN
+        return len(split_documents(repeated, is_final=True).found) >= REPEATED_ROWS_MIN
+    reader = CsvReader({}, csv._replace(states=None, types={"*": "string"}), lambda message: None)
+    return len(reader.read(repeated, takes_line=True, takes_record=True).values) >= REPEATED_ROWS_MIN

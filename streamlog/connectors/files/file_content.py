@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from codecs import getincrementaldecoder
+from collections.abc import Generator, Iterable
+from functools import partial
 from hashlib import blake2b
 from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
 from streamlog.connectors.files.file_listing import INODES, ListedFile
-from streamlog.files import Report, open_binary
+from streamlog.files import open_binary
+from streamlog.files.binary_files import not_utf_8
 
 MARK_BYTES: Final = 256
 HEAD_BYTES: Final = 1024
@@ -23,9 +26,9 @@ class Mark(NamedTuple):
     digest: str
 
 
-def open_listed(file: ListedFile, report: Report | None = None) -> BinaryIO:
+def open_listed(file: ListedFile) -> BinaryIO:
     """Open a file's decoded content. Raise `FileNotFoundError` if another file has replaced it."""
-    content = open_binary(file.path, report)
+    content = open_binary(file.path, encoding=file.encoding)
     try:
         if os.stat(file.path).st_ino != file.inode % INODES:
             raise FileNotFoundError(file.path)
@@ -33,6 +36,22 @@ def open_listed(file: ListedFile, report: Report | None = None) -> BinaryIO:
         content.close()
         raise
     return content
+
+
+def chunks_of(file: ListedFile, encoding: str | None = None) -> Generator[bytes, None, None]:
+    """Yield the whole content of a file. With an `encoding`, it is converted to UTF-8."""
+    with open_listed(file._replace(encoding=file.encoding or encoding)) as content:
+        yield from iter(partial(content.read, CHUNK_BYTES), b"")
+
+
+def check_utf_8(chunks: Iterable[bytes]) -> None:
+    """Raise `UnsupportedOperationError` unless content is UTF-8. Its last character may be incomplete."""
+    decoder = getincrementaldecoder("utf-8")()
+    try:
+        for chunk in chunks:
+            decoder.decode(chunk)
+    except UnicodeDecodeError:
+        raise not_utf_8() from None
 
 
 def digest(before: bytes) -> str:
@@ -76,9 +95,8 @@ def checksum_of(file: ListedFile, size: int) -> int:
 def end_of(file: ListedFile) -> Mark:
     """Return the mark at the end of a file."""
     size, before = 0, b""
-    with open_listed(file) as content:
-        while chunk := content.read(CHUNK_BYTES):
-            size, before = size + len(chunk), (before + chunk[-MARK_BYTES:])[-MARK_BYTES:]
+    for chunk in chunks_of(file):
+        size, before = size + len(chunk), (before + chunk[-MARK_BYTES:])[-MARK_BYTES:]
     return Mark(size, digest(before))
 
 

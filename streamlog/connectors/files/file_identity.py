@@ -4,9 +4,9 @@
                   --copy----> app.log.1, then truncated            the copy is the old log; the file is new
 
 A log is the content that was read from a file. A file continues the longest log that it begins with, unless
-another file still holds that log. A file that only repeats the beginning of a log is a copy and is not read.
-Any other file is a new log. Names count only where content proves too little; see `Logs._may_continue`.
-An export that is downloaded again is an exception; see `Logs._earlier_download`.
+another file still holds that log. A file with a rotated name that only repeats the beginning of that log is a
+copy, and is not read. Any other file is a new log. Otherwise names count only where content proves too little;
+see `Logs._may_continue`. For an export that is downloaded again, see `Logs._earlier_download`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from zlib import crc32
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.connectors.files.file_content import (
     HEAD_BYTES,
     MARK_BYTES,
@@ -38,9 +37,9 @@ from streamlog.connectors.files.file_names import (
     COMPRESSED,
     has_rotation_suffix,
     is_named_after,
+    is_rotated_name,
     masked_name,
     names_before_rotation,
-    series_of,
     stem_of,
     stems_in,
 )
@@ -52,8 +51,6 @@ MARKS_MAX: Final = 4
 HEAD_STEP: Final = 16
 """The length of a head is rounded down to a multiple of this, to limit the number of lengths to try."""
 HEAD_LINES: Final = 32
-SIGNATURE_BYTES: Final = 10
-"""A compressed file cannot be recognized until this much of it has been written."""
 GONE_MAX: Final = 100
 """The number of logs to remember after their files disappear, since a compressed copy may appear later."""
 ORIGINALS_MAX: Final = 8
@@ -93,6 +90,8 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
     is_copy: bool = False  # its file is a copy, which is never read
     is_unfinished: bool = False  # the last read left an incomplete record, or some rows of an export
     is_gone: bool = False  # the search for its file has ended
+    is_stopped: bool = False  # its content after the position could not be read, and awaits a repair
+    is_overwritten: bool = False  # another file has taken its path, and it was not found elsewhere
     parser: dict[str, Any] = {}  # the state of its splitter, such as `CsvRecords`, stored at the top level
 
     @classmethod
@@ -128,6 +127,12 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
         """Return whether an export that holds this log was read to its end, and has not changed since."""
         is_unchanged = (self.last_mark.position, *self.written[1:]) == (file.size, file.modified_ns)
         return is_unchanged and not self.is_unfinished
+
+    @property
+    def may_have_more(self) -> bool:
+        """Whether a log that has lost its file may have had further lines, because it was not rotated."""
+        was_copied = self.copied is not None and self.written[1] - self.copied < TRUNCATION_NS
+        return not (self.path != self.name or has_rotation_suffix(self.path) or was_copied or self.is_copy)
 
     def set_head(self, content: bytes) -> None:
         """Set `head` and `line_sums` from the log's first bytes, if there are any."""
@@ -203,11 +208,6 @@ class Logs:
         number = self.of_file(file)
         return number is not None and self[number].is_copy
 
-    def has_read(self, file: ListedFile) -> bool:
-        """Return whether any of a file's content has been read."""
-        number = self.of_file(file)
-        return number is not None and self[number].last_mark.position > 0
-
     def edit(self, number: str) -> Log:
         """Return a log for the caller to change, and have it stored with the next position."""
         self.position.changed.add(number)
@@ -227,6 +227,7 @@ class Logs:
         log.marks = [*log.marks[:1], *log.marks[1:][2 - MARKS_MAX :], Mark(position, digest(before))]
         log.written = (log.written[0], modified_ns)
         log.superseded = None
+        log.is_stopped = False
         log.checksum = NO_CHECKSUM if checksum is None else Checksum(position, checksum)
         log.set_head(head)
 
@@ -274,12 +275,9 @@ class Logs:
         """Return the logs that have lost their file, and whose search has not ended."""
         return {number for number in self._homeless if not self[number].is_gone}
 
-    def give_up(self, number: str) -> bool:
-        """End the search for a log's file. Return whether that file may have had unread lines."""
-        log = self.edit(number)
-        log.is_gone = True
-        was_copied = log.copied is not None and log.written[1] - log.copied < TRUNCATION_NS
-        return not (log.path != log.name or has_rotation_suffix(log.path) or was_copied or log.is_copy)
+    def has_file(self, number: str) -> bool:
+        """Return whether a file of the current scan holds a log."""
+        return number not in self._homeless
 
     def evict(self, unreadable: tuple[str, ...]) -> None:
         """Evict the oldest logs whose files were deleted.
@@ -348,7 +346,7 @@ class Logs:
         if own is not None and self._is_settled(self[own], file):
             return own, None
         head = head_of(file)
-        if not head or (file.path.endswith(COMPRESSED) and file.size < SIGNATURE_BYTES and b"\n" not in head):
+        if not head:
             self._attach(own, file)  # it may become a copy, so it is identified again before it is read
             return None, None
         number, is_complete = self._longest(file, head, own)
@@ -374,11 +372,6 @@ class Logs:
             return None, None
         if number is None:
             self._mark_superseded(file, head)
-        elif number != own and not self._is_related(file, self[number]):
-            path = self[number].path
-            size = self[number].last_mark.position
-            subject = f"{file.path} begins with the {size} bytes that were read from {path}"
-            pitfalls.warn("file-is-copy", subject, "they are not read again", count=0)
         number = self._attach(number, file)
         if self[number].line_sums is None:
             self.edit(number).set_head(head[: self[number].last_mark.position])
@@ -474,6 +467,10 @@ class Logs:
         position = log.last_mark.position
         if file.inode == log.inode or position >= MARK_BYTES:
             return True
+        if (
+            log.is_stopped and position and file.path == log.path
+        ):  # an editor has saved its repair as a new file
+            return True
         if is_named_after(file.path, log.path):
             return position > 0 or not log.is_gone
         return position > 0 and not log.is_gone and _is_renumbered(file, log)
@@ -482,7 +479,7 @@ class Logs:
         return file.path == log.path or any(is_named_after(file.path, path) for path in (log.path, log.name))
 
     def _original(self, file: ListedFile) -> ListedFile | None:
-        """Return a file that this one is named after, and whose beginning it only repeats."""
+        """Return a file of which this one has a rotated name, and whose beginning it only repeats."""
         for other in self._namesakes(file):
             if is_prefix(file, other):
                 return other
@@ -506,7 +503,9 @@ class Logs:
         return (
             other
             for other in candidates
-            if other.inode != file.inode and is_named_after(file.path, other.path)
+            if other.inode != file.inode
+            and is_named_after(file.path, other.path)
+            and is_rotated_name(file.path, other.path)
         )
 
     def _is_short_copy(self, file: ListedFile, head: bytes, log: Log) -> bool:
@@ -537,12 +536,6 @@ class Logs:
         for number in sorted(self._homeless):
             if self._is_short_copy(file, head, self[number]) and not self._has_successor(self[number]):
                 self._record_copy(file, head, end_of(file), number)
-                pitfalls.warn(
-                    "file-is-copy",
-                    f"{file.path} seems to be a copy of {self[number].path} from before that was truncated",
-                    "it is not read; if it is a different log, its lines are missing",
-                    count=0,
-                )
                 return True
         return False
 
@@ -606,7 +599,7 @@ class Logs:
         log.inode = file.inode
         log.name = name
         log.link = self._links.get(name, log.link)
-        log.is_gone = False
+        log.is_gone = log.is_overwritten = False
         log.finished = ()
         if name != file.path:
             self._rotated.setdefault(name, set()).add(number)
@@ -618,9 +611,7 @@ class Logs:
 
 
 def _is_rotation_of(path: str, log: Log) -> bool:
-    name = os.path.basename(log.name).removesuffix(".tmp")
-    other = os.path.basename(path)
-    return name in names_before_rotation(other) or (other.startswith(name) and bool(series_of(other, name)))
+    return is_rotated_name(path, log.name)
 
 
 def _is_renumbered(file: ListedFile, log: Log) -> bool:

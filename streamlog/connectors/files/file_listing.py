@@ -26,6 +26,8 @@ class ListedFile(NamedTuple):
     path: str
     inode: int
     size: int
+    encoding: str | None = None
+    """The encoding from which its content is converted when it is opened."""
 
 
 def with_slashes(path: str) -> str:
@@ -76,7 +78,11 @@ class Listing:
     """
 
     def __init__(
-        self, paths: list[str], hidden: str = ".", resolves: Callable[[str], bool] = lambda _: False
+        self,
+        paths: list[str],
+        hidden: str = ".",
+        resolves: Callable[[str], bool] = lambda _: False,
+        encoding: str | None = None,
     ) -> None:
         """Scan the file system.
 
@@ -84,7 +90,9 @@ class Listing:
             paths: Files, directories and glob patterns.
             hidden: In directories, names that begin with one of these characters are left out.
             resolves: Returns whether a symbolic link to a file is listed under the path of its target.
+            encoding: See `ListedFile.encoding`.
         """
+        self._encoding = encoding
         self._hidden = hidden
         self._resolves = resolves
         self.targets: dict[str, str] = {}
@@ -128,7 +136,7 @@ class Listing:
         inode = status.st_ino
         if self._devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
             inode += status.st_dev * INODES
-        return ListedFile(status.st_mtime_ns, path, inode, status.st_size)
+        return ListedFile(status.st_mtime_ns, path, inode, status.st_size, self._encoding)
 
     def _add(self, path: str) -> bool:
         """Add a file, or the files below a directory. Return whether the path exists."""

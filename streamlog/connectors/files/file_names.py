@@ -12,8 +12,10 @@ import os
 import re
 from typing import Final
 
+from streamlog.files import COMPRESSIONS
+
 CSV_NAME: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
-COMPRESSED: Final = (".gz", ".zst", ".bz2", ".xz")
+COMPRESSED: Final = tuple(COMPRESSIONS)
 _DATA_EXTENSIONS: Final = (".csv", ".tsv", ".json", ".jsonl", ".ndjson")
 _LOG_WORD: Final = re.compile(r"(?<![a-z])logs?(?![a-z])", re.IGNORECASE)
 _NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4})|\d+")
@@ -46,6 +48,13 @@ def series_of(path: str, original: str) -> str | None:
     start = base if name.startswith(base) else stem_of(base)
     rest, count = _COUNTER.subn("#", name[len(start) :])
     return os.path.join(directory, start + rest) if count and start in stems_in(name) else None
+
+
+def is_rotated_name(path: str, original: str) -> bool:
+    """Return whether a file has the name of `original` with a number, a date or a compression suffix added."""
+    name = os.path.basename(original).removesuffix(".tmp")
+    other = os.path.basename(path)
+    return name in names_before_rotation(other) or (other.startswith(name) and bool(series_of(other, name)))
 
 
 def _uncompressed(name: str) -> str:

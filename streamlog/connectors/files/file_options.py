@@ -44,7 +44,7 @@ def files(
     key: str | Sequence[str] | None = None,
     replace: bool = False,
     null_values: str | Sequence[str] | None = None,
-    strip_cr: bool = False,
+    strip_cr: bool | None = None,
     exclude: str | Iterable[str] | None = None,
     append: bool = False,
     line_time: bool = False,
@@ -52,8 +52,8 @@ def files(
 ) -> FileSource:
     """Create a source that tails files.
 
-    Unreadable and corrupt files are skipped, as are lines that are too large for the topic unless
-    `errors_tolerance` is `"none"`. Each is logged as a warning and listed in `Status.details["skipped"]`.
+    A file that cannot be read, or that has a rejected row without an error policy, is skipped from that point until it
+    is repaired. It is listed in `Status.details["skipped"]`, and a run with `stop_at_end` then raises.
 
     Args:
         paths: Files, directories (read recursively) or glob patterns such as `"logs/*.log"`.
@@ -67,10 +67,9 @@ def files(
             --format json` does. `"csv"` reads rows as JSON objects keyed by the header. `"parquet"` reads
             rows with their types, and is the default if all files are named `.parquet`. Otherwise each line is
             a record by default.
-        complete: Whether to accept a last line without a newline. Do not use this for files that are still
-            being written.
-        encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
-            Windows-1252, which covers Latin-1.
+        complete: Whether to accept a last line without a newline immediately, and not only once its file is idle.
+        encoding: The encoding of the files, such as `"cp1252"` or `"utf-16"`. By default, CSV and JSON must be UTF-8,
+            and lines are copied as bytes.
         header: Whether the first row of a CSV file names its columns. Detected by default.
         skip_rows: The number of rows above the table of a CSV file, including empty ones. Detected by
             default.
@@ -80,7 +79,8 @@ def files(
         date_order: `"dmy"`, `"mdy"` or `"ymd"`, for dates such as 01/02/2024 in CSV files or with
             `line_time`. Detected by default.
         types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
-            matches all other columns. By default the types are inferred.
+            matches all other columns. By default the types are inferred. In Parquet files, it only
+            confirms that a column is new.
         envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
             describes a record. If false, every document is stored whole as the value.
         items: The path of an array in each JSON document, such as `"data"` or `"result.rows"`. Each element
@@ -89,11 +89,12 @@ def files(
         replace: Whether the files together are the whole table. Changed rows are then updated, and missing ones
             are deleted. Without `key`, a row's number is its key. It requires a format, and implies `complete`.
         null_values: The CSV cells or groups of a pattern that mean null in every column, such as `["NULL"]`.
-        strip_cr: Whether to remove the carriage return from lines that have Windows line endings.
+        strip_cr: Whether to remove the carriage return from lines that have Windows line endings. By default it
+            is removed, except from files that the connector has begun to copy with it.
         exclude: The column, or list of columns, to leave out. It requires a format or a pattern. A line whose
-            columns cannot be distinguished is then skipped.
+            columns cannot be distinguished is then rejected.
         append: Whether each file has only new rows or corrections by `key`, even if it has the name of an earlier
-            file. This silences the warnings that the topic keeps earlier rows.
+            file. Otherwise a file that replaces or repeats earlier rows is skipped.
         line_time: Whether a record's timestamp is the time in its line, and not that of the import. A line without
             one takes its predecessor's, and a time without a zone is local. A new topic then has no retention.
         record_headers: Headers to add to every record, such as `{"service": "shop"}`. The name `file` is reserved.
@@ -106,7 +107,6 @@ def files(
     format = _checked_format(format, names, items, has_pattern=bool(first_line or pattern))
     groups = None if pattern is None else compile_pattern(pattern)
     layout: dict[str, Any] = {
-        "encoding": encoding,
         "header": header,
         "skip_rows": skip_rows,
         "columns": columns,
@@ -115,7 +115,8 @@ def files(
     if groups is not None:
         csv_options(format, **layout)  # raises if any is set
     cells_format = "csv" if groups else format
-    csv = csv_options(cells_format, **layout, decimal=decimal, types=types, null_values=null_values)
+    csv = csv_options(cells_format, **layout, encoding=encoding, decimal=decimal, null_values=null_values)
+    csv = csv._replace(types=csv_options("csv" if format == "parquet" else cells_format, types=types).types)
     dates = csv_options("csv" if line_time else cells_format, date_order=date_order)
     _check_line_time(line_time, replace, format)
     _reject_spreadsheets(names, format)

@@ -1,26 +1,32 @@
 """Read one file from the position of its log, and split it into records.
 
-A line is complete once its newline is written. Two kinds of content are passed over:
+A line is complete once its newline is written, or once its file is idle. If such a line continues after all, it is
+copied again in full, and from then on the lines of that log wait for their newline.
 
-* A run of NUL bytes at the start of a line. It is a hole, which logrotate's copytruncate leaves if the writer
-  does not append, or which a crash leaves. It holds no data.
-* A line that is too long to buffer. It is reported as skipped.
+A run of NUL bytes at the start of a line is passed over. It is a hole, which logrotate's copytruncate leaves if the
+writer does not append, or which a crash leaves. It holds no data.
+
+The position moves only past content that was accepted, so a file that is repaired continues where it has stopped.
 """
 
 from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from copy import deepcopy
 from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
+from streamlog.connectors.files.csv_records import OPEN_ROW_BYTES_MAX
 from streamlog.connectors.files.file_content import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, digest, open_listed
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
-from streamlog.connectors.files.file_reports import Reports, warn_of_content
 from streamlog.errors import StreamlogError, UnsupportedOperationError
+from streamlog.files import compression_of
+from streamlog.files.bad_rows import BadRow
 from streamlog.files.binary_files import reject_known_formats
 from streamlog.record import Headers, Record
 from streamlog.runtime import platform
@@ -28,23 +34,33 @@ from streamlog.runtime import platform
 LEADING_HOLE: Final = bytes(4)
 HOLE: Final = bytes(512)
 """The shortest runs of NUL bytes that count as a hole, at the start of a file and after a newline."""
+OPEN_LINE: Final = "open_line"
+"""The entry of a log's parser state with a last line that was taken without a newline, or False if one has continued."""
 
 
 class Rules(NamedTuple):
     """The options for reading a file."""
 
     split: Split
+    bad_rows: list[BadRow]
+    """The list to which `split` adds what it rejects."""
+    refine: Callable[[Segment, list[tuple[str, BadRow]]], list[Record]]
+    """Returns the records to write, given the bad rows with their origins. It raises to stop the file before both."""
+    undone_on_error: Callable[[], AbstractContextManager[object]]
+    """Guards what `split` changes outside the log's parser state."""
+    encoding: str | None
+    """The encoding of the records. Positions count the bytes before their conversion, so it can be added later."""
     bytes_max: int
     """The amount of content to buffer for one record."""
     is_complete: bool
     """Whether a last line without a newline is a record."""
     is_quiet: bool
     """Whether the file has stopped growing, so that its last multiline record is complete."""
-    is_csv: bool
+    format: str | None
     headers: Headers
     """The headers of every record. They share one tuple, which the garbage collector then soon ignores."""
-    needs_whole_documents: bool = False
-    """Whether a JSON document of more than `bytes_max` is an error. Otherwise it is divided at a line."""
+    open_line_bytes_max: int = OPEN_ROW_BYTES_MAX
+    """The longest line to store as `OPEN_LINE`."""
 
 
 class Segment(NamedTuple):
@@ -94,10 +110,10 @@ class FileReader:
         position: The number of bytes consumed, counted from the beginning of the file.
         splits_lines: Whether each record is one unchanged line.
         is_csv: Whether each record is a CSV row. Holes are not skipped then.
-        continues_line: Whether the pass began in the middle of a line.
+        continues_line: Whether the next content continues a line that was copied without a newline.
     """
 
-    def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
+    def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules) -> None:
         self._file = file
         self._path = file.path
         self._modified_ns = file.modified_ns
@@ -105,9 +121,8 @@ class FileReader:
         self._number = number
         self._rules = rules
         self.splits_lines = rules.split is lines
-        self.is_csv = rules.is_csv
+        self.is_csv = rules.format == "csv"
         self.continues_line = False
-        self._reports = reports
         self.start = self.position = logs[number].last_mark.position
         self._checksum = logs[number].last_checksum
         self._head = b""
@@ -129,10 +144,9 @@ class FileReader:
 
         Raises:
             FileNotFoundError: The file was rotated or truncated in the meantime.
-            UnsupportedOperationError: The file is not text, or has a document that is too large.
+            UnsupportedOperationError: The file cannot be read past its position.
         """
-        conversions: list[str] = []
-        with open_listed(self._file, lambda _, done: conversions.append(done)) as file:
+        with open_listed(self._file) as file:
             if self.position < HEAD_BYTES:
                 self._head = file.read(self.position)
                 self._before = self._head[-MARK_BYTES:]
@@ -141,25 +155,33 @@ class FileReader:
                 self._before = file.read(MARK_BYTES)
             if digest(self._before) != self._logs[self._number].last_mark.digest:
                 raise FileNotFoundError(f"{self._path} was truncated after the scan")
-            self.continues_line = not self._before.endswith(b"\n") and self.position > 0
+            self.continues_line = (
+                not self._before.endswith(b"\n") and self.position > 0 and not self._rules.format
+            )
+            # Compressed files are never appended to.
+            is_complete = self._rules.is_complete or compression_of(self._path) is not None
+            is_json = self._rules.format == "json"
             has_more = True
             while has_more:
                 # Double the buffer so that a long record is not rescanned many times.
                 size = max(CHUNK_BYTES, len(self._buffer))
-                if self._rules.needs_whole_documents:
+                if is_json:
                     size = min(size, max(1, self._rules.bytes_max + 1 - len(self._buffer)))
                 has_more = self._fill(file, size)
                 if not self.position:
                     reject_known_formats(self._buffer)
-                # Compressed files are never appended to.
-                is_complete = self._rules.is_complete or "decompressed" in "".join(conversions)
+                if self.continues_line and self._buffer.startswith(
+                    (b"\n", b"\r\n")
+                ):  # it has only got its newline
+                    self._lines += 1
+                    self._advance(self._buffer.index(b"\n") + 1)
                 if not self.is_csv and b"\0" in self._buffer:
                     yield from self._pass_holes(is_final=is_complete and not has_more)
                 takes_line = is_complete and not has_more
                 takes_record = takes_line or (self._rules.is_quiet and not has_more)
                 yield from self._split(self._buffer, takes_line, takes_record)
                 if len(self._buffer) > self._rules.bytes_max:  # end the record at its last complete line
-                    if self._rules.needs_whole_documents:
+                    if is_json:
                         limit = f"{self._rules.bytes_max >> 20} MiB"
                         raise UnsupportedOperationError(
                             f"has a JSON document of more than {limit}; export it as JSON Lines"
@@ -206,13 +228,35 @@ class FileReader:
         """Consume the complete records in `content`, which is a prefix of the buffer."""
         if not content:
             return
-        records, size = self._rules.split(content, self._rules.headers, takes_line, takes_record)
-        if size:
-            segment = Segment(self, records, content, size, self._lines)
-            self._lines += len(records) if self.splits_lines else content.count(b"\n", 0, size)
-            self._consume(size)
-            self._store_position()
-            yield segment
+        rules = self._rules
+        log = self._logs[self._number]
+        parser = deepcopy(log.parser)
+        start = (log.parser.get(OPEN_LINE) or "").encode("latin-1") if self.continues_line else b""
+        content = text = start + content
+        if rules.encoding:
+            text = content.decode(rules.encoding, "surrogateescape").encode(errors="surrogateescape")
+        rules.bad_rows.clear()
+        try:
+            with rules.undone_on_error():
+                records, size = rules.split(text, rules.headers, takes_line, takes_record)
+                if not (size or rules.bad_rows):
+                    return
+                segment = Segment(self, records, text, size, self._lines)
+                bad = [(self.origin(self._lines + row.line), row) for row in sorted(rules.bad_rows)]
+                segment = segment._replace(records=rules.refine(segment, bad))
+        except Exception:
+            log.parser = parser
+            raise
+        self._lines += len(records) if self.splits_lines else text.count(b"\n", 0, size)
+        size = size if text is content else _size_before_decoding(content, text, size)
+        if self.continues_line and OPEN_LINE in log.parser:
+            log.parser[OPEN_LINE] = False
+        elif not rules.format and content[size - 1] not in b"\n" and OPEN_LINE not in log.parser:
+            line = content[content.rfind(b"\n", 0, size) + 1 : size]
+            if len(line) <= rules.open_line_bytes_max:
+                log.parser[OPEN_LINE] = line.decode("latin-1")
+        self._advance(size - len(start))
+        yield segment
 
     def _consume(self, size: int) -> None:
         if self.position < HEAD_BYTES:
@@ -223,7 +267,12 @@ class FileReader:
         self._buffer = self._buffer[size:]
         self.position += size
 
-    def _store_position(self) -> None:
+    def _advance(self, size: int) -> None:
+        """Consume content, and store the position after it."""
+        self._consume(size)
+        if self.continues_line and self._logs[self._number].parser.get(OPEN_LINE):
+            del self._logs[self._number].parser[OPEN_LINE]
+        self.continues_line = False
         self._logs.advance(
             self._number, self.position, self._before, self._head, self._checksum, self._modified_ns
         )
@@ -240,10 +289,6 @@ class FileReader:
                     self._consume(max(0, size - len(HOLE)))
                     return
                 self._consume(size)
-                warn_of_content(
-                    self._path,
-                    "contains a run of NUL bytes, as left by copytruncate or a crash; it is ignored",
-                )
             end = self._buffer.find(b"\n" + HOLE) + 1
             before = self.position
             yield from self._split(self._buffer[:end], True, True)
@@ -251,7 +296,7 @@ class FileReader:
                 return
 
     def _skip_line(self, file: BinaryIO, is_complete: bool) -> bool:
-        """Discard the line at the start of the buffer. Return False if its end has not been written yet."""
+        """Reject the line at the start of the buffer. Return False if its end has not been written yet."""
         start = self.position
         while b"\n" not in self._buffer:
             self._consume(max(0, len(self._buffer) - 1))
@@ -259,11 +304,19 @@ class FileReader:
                 if not is_complete:
                     return False
                 break
-        self._consume(self._buffer.find(b"\n") + 1 or len(self._buffer))
-        self._store_position()
-        self._reports.skip_line(
-            self.origin(self._lines),
-            f"its {self.position - start} bytes exceed the limit of {self._rules.bytes_max >> 20} MiB per line",
-        )
+        size = self._buffer.find(b"\n") + 1 or len(self._buffer)
+        limit = f"{self._rules.bytes_max >> 20} MiB per line"
+        problem = f"bytes {start} to {self.position + size} exceed the limit of {limit}"
+        bad = self.origin(self._lines), BadRow(0, b"", problem)
+        self._rules.refine(Segment(self, [], b"", 0, self._lines), [bad])
+        self._advance(size)
         self._lines += 1
         return True
+
+
+def _size_before_decoding(content: bytes, text: bytes, size: int) -> int:
+    """Return the size in `content` of `text[:size]`, which is all of it or ends with a line ending."""
+    if size == len(text):
+        return len(content)
+    ending = text[size - 1 : size]
+    return len(content) - len(content.split(ending, text.count(ending, 0, size))[-1])

@@ -11,18 +11,15 @@ JSON is parsed by `streamlog.files.documents` and `streamlog.files.json_records`
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
-from functools import partial
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from streamlog.connectors.files.file_content import CHUNK_BYTES
-from streamlog.connectors.files.file_identity import Log
-from streamlog.errors import StreamlogError
+from streamlog.files.bad_rows import BadRow
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
-from streamlog.files.documents import Documents, Entries, is_json, is_truncated
+from streamlog.files.documents import split_documents
 from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
 
@@ -50,23 +47,6 @@ def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool)
     return [Record(value=row, headers=headers) for row in found], size
 
 
-def refined(split: Split, refine: Callable[[list[Record]], list[Record]], log: Log) -> Split:
-    """Return a splitter that also calls `refine`. If that rejects a file, the log's parser state stays as it was."""
-
-    def split_and_refine(
-        content: bytes, headers: Headers, takes_line: bool, takes_record: bool
-    ) -> tuple[list[Record], int]:
-        before = deepcopy(log.parser)
-        records, size = split(content, headers, takes_line, takes_record)
-        try:
-            return refine(records), size
-        except StreamlogError:
-            log.parser = before
-            raise
-
-    return split_and_refine
-
-
 def without_returns(records: list[Record]) -> list[Record]:
     """Remove the carriage return at the end of each line of the values."""
     return [
@@ -76,50 +56,33 @@ def without_returns(records: list[Record]) -> list[Record]:
 
 
 def json_documents(
-    warn: Callable[[str], object],
+    note: Callable[[str], object],
+    bad_rows: list[BadRow],
     envelopes: bool = True,
     items: str | None = None,
-    reports_invalid: bool = True,
+    may_grow: bool = False,
 ) -> Split:
-    """Return a splitter for JSON documents and array elements.
+    """Return a splitter for JSON documents and array elements, which adds invalid lines to `bad_rows`.
 
-    Invalid JSON becomes a record value unchanged. `warn` is called once per file for that, and once for
-    objects that were read as whole records but look like data; see `parse_json` for `envelopes`, and
-    `Documents` for `items`. A caller that skips invalid JSON turns off `reports_invalid`.
+    `note` is called for objects that resemble both data and whole records; see `parse_json` for `envelopes`, and
+    `split_documents` for `items`. If the file `may_grow`, no error policy skips an incomplete last line.
     """
-    warned: set[tuple[str, Headers]] = set()
-
-    def warn_once(problem: str, headers: Headers, message: str) -> None:
-        if (problem, headers) not in warned:  # the headers name the file
-            warned.add((problem, headers))
-            warn(message)
 
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
-        if not takes_line and len(content) > CHUNK_BYTES and is_truncated(content):
-            return [], 0  # the lines of a large document would need many times its memory
-        whole, size = split_lines(content, takes_line)
-        left = content[size:]
-        splitter = Documents(items)
-        contents = splitter.take(Entries(range(len(whole)), whole)).contents
-        size -= sum(len(line) + 1 for line in splitter.unfinished)
-        if takes_line:
-            contents, size = contents + splitter.end().contents, len(content)
-        elif left.rstrip().endswith((b"}", b"]")):  # a complete document need not wait for its newline
-            last = splitter.take(Entries([0], [left])).contents
-            if not splitter.unfinished and all(map(is_json, last[-1:])):
-                contents, size = contents + last, len(content)
-        warn_of_envelope = partial(warn_once, "envelope", headers)
-        return [to_record(text, headers, warn_of_envelope) for text in contents], size
+        found, bad, size = split_documents(content, takes_line, items)
+        bad_rows.extend(row._replace(is_fatal=True) if takes_line and may_grow else row for row in bad)
+        return [to_record(text, headers) for _, _, text in found], size
 
-    def to_record(text: bytes, headers: Headers, warn_of_envelope: Callable[[str], None]) -> Record:
-        try:
-            record = parse_json(text, envelopes, warn_of_envelope)
-        except BadLine as error:
-            if reports_invalid:
-                warn_once("invalid", headers, f"has a line that was stored unchanged as a value: {error}")
-            return Record(value=text, headers=headers)
-        return Record("", -1, -1, record.timestamp, record.key, record.value, record.headers + headers)
+    def to_record(text: bytes, headers: Headers) -> Record:
+        if envelopes:
+            # A document that describes no valid record, or that has NaN, is a value.
+            with suppress(BadLine):
+                record = parse_json(text, True, note)
+                return Record(
+                    "", -1, -1, record.timestamp, record.key, record.value, record.headers + headers
+                )
+        return Record(value=text, headers=headers)
 
     return split

@@ -1,8 +1,7 @@
-"""Warnings about the files of a source, and the list of files and lines that it has skipped."""
+"""Messages about the files of a source, and the list of the files that it has skipped."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Container
 from typing import Final
 
@@ -13,29 +12,16 @@ SKIPPED_FIELD: Final = "streamlog.skipped"
 """The position field that lists what the latest run skipped, for `streamlog connect status`."""
 LISTED_MAX: Final = 100
 """The number of entries in a status. The log names all of them."""
+_KIND_CHARACTERS: Final = 32
 
 
-def warn_of_content(path: str, problem: str) -> None:
-    """Warn that a file may not be read as its owner expects. `problem` continues a sentence that names it."""
-    pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
-
-
-def warn_of_new_export(path: str, effect: str, has_key: bool, has_row_keys: bool = False) -> None:
-    """Warn that a file of rows was replaced, while the topic keeps the earlier ones.
-
-    Appending corrects rows only with `has_row_keys`, which means that the keys are known to identify them.
-    """
-    if not pitfalls.is_ignored("log-lines-lost"):  # programs know this warning by that name too
-        remedy = (
-            f"To correct or delete rows, import all current files{'' if has_key else ' into a new topic'} with "
-            f"--replace (replace=True). If the file has only new{' or corrected' if has_row_keys else ''} rows, "
-            "add --append (append=True)"
-        )
-        pitfalls.warn("import-keeps-old-rows", f"{path} was replaced", effect, count=0, remedy=remedy)
+def note(message: str) -> None:
+    """Log something that the user may want to know, although no input is lost or changed by it."""
+    Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 
 def _log_skipped(description: str) -> None:
-    """Log a skipped file or line. Unlike other warnings, they are all named, so that they can be recovered."""
+    """Log a skipped file. Unlike other warnings, they are all named, so that they can be recovered."""
     origin, _, reason = description.partition(": ")
     warning = "input-skipped", f"skipped {origin}", reason or "it cannot be read"
     if not pitfalls.is_ignored(warning[0]):
@@ -46,31 +32,33 @@ def _log_skipped(description: str) -> None:
 class Reports:
     """Log and keep track of the input that was not copied.
 
-    A skipped file is listed until it is read successfully or disappears. A skipped line stays listed.
+    A skipped file is listed until it is read successfully or disappears.
     """
 
     def __init__(self) -> None:
         self._files: dict[str, str] = {}
         self._unlogged: set[str] = set()
-        self._lines: deque[str] = deque(maxlen=LISTED_MAX)
-        self._line_count = 0
+        self.is_silent = False
+        """Whether `note` logs nothing."""
+        self._noted: dict[str, set[str]] = {}
 
     @property
     def count(self) -> int:
-        """The number of skipped files and lines."""
-        return len(self._files) + self._line_count
+        """The number of skipped files."""
+        return len(self._files)
 
     def summary(self) -> list[str]:
-        """Describe the skipped files and lines. This may be called from any thread."""
-        listed = [*list(self._files.values())[:LISTED_MAX], *self._lines.copy()][:LISTED_MAX]
+        """Describe the skipped files. This may be called from any thread."""
+        listed = list(self._files.values())[:LISTED_MAX]
         others = self.count - len(listed)
         return [*listed, f"{others} more, which are named in the log"] if others > 0 else listed
 
-    def skip_line(self, origin: str, reason: str) -> None:
-        """Report a line that is not copied."""
-        self._lines.append(f"{origin}: {reason}")
-        self._line_count += 1
-        _log_skipped(f"{origin}: {reason}")
+    def note(self, path: str, predicate: str) -> None:
+        """Log a message about a file, unless one that begins in the same way was logged for it."""
+        noted = self._noted.setdefault(path, set())
+        if (kind := predicate[:_KIND_CHARACTERS]) not in noted and not self.is_silent:
+            noted.add(kind)
+            note(f"{path} {predicate}")
 
     def skip_file(self, path: str, description: str, may_recover: bool = False) -> None:
         """Report a file that cannot be read.
@@ -94,6 +82,7 @@ class Reports:
         """Remove the files that no longer exist from the list."""
         for path in [path for path in self._files if path not in existing]:
             self.clear_file(path)
+        self._noted = {path: noted for path, noted in self._noted.items() if path in existing}
 
     def flush(self) -> None:
         """Log the skipped files that have not been logged yet."""

@@ -39,10 +39,11 @@ from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import OPERATION, key_schema, value_schema
 from streamlog.connectors.running.sink import CurrentRows, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
 from streamlog.files import FilePath, local_path, open_binary, open_text
+from streamlog.files.binary_files import reject_encoded
 from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_numbers import LOSSLESS
@@ -277,16 +278,15 @@ def _reads(format: OutputFormat) -> str | None:
 
 
 def _check_encoding(path: str, compression: str | None) -> None:
-    """Reject a file that has another compression, or is not UTF-8 according to its byte order mark."""
-    found: set[str] = set()
-    with open_binary(path, lambda _, conversions: found.update(conversions.split(", "))) as file:
-        is_empty = not file.read(1) and not found
-    expected = {f"{compression} decompressed"} if compression else set()
-    if not is_empty and found - {"byte order mark dropped"} != expected:
+    """Reject a file that has another compression, or is UTF-16."""
+    try:
+        with open_binary(path) if compression else open(path, "rb") as file:
+            reject_encoded(file.read(1 if compression else 16), path)
+    except (DamagedFileError, UnsupportedOperationError) as error:
         form = f"UTF-8 with {compression} compression" if compression else "plain UTF-8"
         raise OutputChangedError(
             f"cannot append to {path} because of its compression or encoding; save it as {form}"
-        )
+        ) from error
 
 
 def value_of(record: Record) -> Any:
@@ -449,5 +449,7 @@ def _json_line(value: bytes | None) -> bytes:
 
 
 def _header(format: OutputFormat, path: str) -> list[str]:
-    with open_text(path, errors="replace", newline="") as file:
+    # An output with a `plain_format` is not compressed, whatever its name.
+    opener = open_text if format.compression else open
+    with opener(path, encoding="utf-8-sig", errors="replace", newline="") as file:
         return next(filter(None, csv.reader(file, delimiter=_SEPARATORS[format.name][0])), [])

@@ -4,19 +4,19 @@
     which files match   where logs moved     which log each is    its new records
 
 A file that cannot be read is skipped and reported (`file_reports.py`), and the other files are still copied.
-Its position does not move, so it is read once it has been repaired.
+Its position does not move, so it is read once it has been repaired. A rejected row stops its file in the same way,
+unless the connector's error policy skips it.
 
 With copytruncate rotation, lines written between the copy and the truncation are lost.
-
-Sources: `streamlog.files` for compressed and UTF-16 input.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext, suppress
 from functools import partial
+from glob import has_magic
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -25,16 +25,12 @@ from streamlog import pitfalls
 from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, descriptions_of
 from streamlog.client.reading.topic_types import TopicTypes
-from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.connectors.files.csv_records import FINISHED_MS, OPEN_ROW_BYTES_MAX, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
-from streamlog.connectors.files.export_changes import (
-    RenamedColumns,
-    check_cumulative_files,
-    check_rewritten_folders,
-    corrected_paths,
-)
-from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
+from streamlog.connectors.files.export_changes import EarlierFiles, RenamedColumns
+from streamlog.connectors.files.file_content import CHUNK_BYTES, check_utf_8, chunks_of
 from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import (
     ListedFile,
@@ -43,24 +39,18 @@ from streamlog.connectors.files.file_listing import (
     reading_order,
     reason_of,
 )
-from streamlog.connectors.files.file_names import CSV_NAME, has_data_extension, stem_of
-from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
+from streamlog.connectors.files.file_names import CSV_NAME, has_data_extension, is_log_path, stem_of
+from streamlog.connectors.files.file_reader import OPEN_LINE, FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
     LINE_BYTES_MAX,
     Split,
     json_documents,
     lines,
-    refined,
     rows,
     without_returns,
 )
-from streamlog.connectors.files.file_reports import (
-    SKIPPED_FIELD,
-    Reports,
-    warn_of_content,
-    warn_of_new_export,
-)
+from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, note
 from streamlog.connectors.files.last_rows import LastRows
 from streamlog.connectors.files.line_times import AcceptedTimes, LineTimes
 from streamlog.connectors.files.multiline_records import MultilineRecords
@@ -72,18 +62,26 @@ from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.files.source_options import FileOptions
 from streamlog.connectors.old_positions import upgraded_files
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
-from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import described_files
 from streamlog.connectors.running.source import Batch, Source
-from streamlog.errors import ConnectorError, StreamlogError
+from streamlog.connectors.running.source_part import REQUEST_BYTES_MAX, REQUEST_BYTES_MIN
+from streamlog.errors import (
+    ConnectorError,
+    RecordTooLargeError,
+    SerializationError,
+    StreamlogError,
+    UnsupportedOperationError,
+)
 from streamlog.errors.schemas import is_mistake
-from streamlog.files import line_ending_warning
-from streamlog.files.binary_files import NUL_WARNING
+from streamlog.errors.wording import plural
+from streamlog.files import compression_of
+from streamlog.files.bad_rows import BadRow
+from streamlog.files.binary_files import NO_NEWLINE
 from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
-from streamlog.files.csv_inference import Column
+from streamlog.files.csv_inference import AmbiguousDates, Column
 from streamlog.files.csv_layout import Layout
-from streamlog.files.csv_reader import Exclusion, had_other_options
+from streamlog.files.csv_reader import had_other_options
 from streamlog.record import Headers, Record
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
@@ -96,6 +94,8 @@ GROWING_MESSAGE: Final = (
     "if the file is finished, --complete (complete=True) copies it now"
 )
 BATCH_FILES_MAX: Final = 1_000
+STRIPS_CR: Final = "strips_cr"
+"""The entry of a log's parser state that is set if its carriage returns have been removed from its start."""
 LAKE_HIDDEN: Final = "._"
 """In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
 
@@ -112,8 +112,6 @@ class FileSource(Source):
             with their own times, because a backfill would expire immediately.
     """
 
-    _needs_whole_documents = False
-
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
         self.growing: set[str] = set()
@@ -125,11 +123,18 @@ class FileSource(Source):
         self._paths = paths
         self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
         found = [file.path for file in Listing(paths, self._hidden).files]
-        self._has_data = all(map(options.holds_data, found or paths))
-        self.topic_config = TABLE_TOPIC if options.format or options.line_time or self._has_data else None
+        self._has_data = bool(options.format) or all(map(has_data_extension, found or paths))
+        retention = TABLE_TOPIC if self._has_data or options.line_time else {}
+        self.topic_config = {**retention, "max.message.bytes": str(REQUEST_BYTES_MAX)}
         self._renamed_columns: RenamedColumns | None = None
-        self._new_paths: set[str] = set()
-        """The files that were read from their start since the source was last idle."""
+        self._earlier_files: EarlierFiles | None = None
+        self._skips_bad_rows = False
+        self._value_bytes_max: int | None = None
+        """The size above which a value stops its file, unless the connector decides about such records."""
+        self._rejected = 0
+        """The number of rows that were left to the error policy."""
+        self._has_more = False
+        """Whether the latest batch had only rejected rows, so that it does not signal the end of the data."""
         csv = options.csv._replace(declared_kind=self._declared_kind, earlier_order=self._earlier_order)
         self._options = options._replace(csv=csv)
         self._seen_types: set[tuple[str, str]] = set()
@@ -139,9 +144,7 @@ class FileSource(Source):
         self._clock = SystemClock()
         self._last_rows = LastRows(self._clock)
         self._reports = Reports()
-        self._excluded = ExcludedFields(
-            options.excluded, self._reports, are_optional=options.format == "json"
-        )
+        self._excluded = ExcludedFields(options.excluded, are_optional=options.format == "json")
         self._logs = Logs({})
         self._rotated_files = RotatedFiles()
         self._files: dict[str, ListedFile] = {}
@@ -152,8 +155,11 @@ class FileSource(Source):
         """The files and directories that the latest scan could not read."""
         self._done: dict[str, ListedFile] = {}
         """The files that need not be read again until they change."""
-        self._copies: dict[ListedFile, ListedFile] = {}
-        """The original of each copy that has not been reported yet."""
+        self._first_seen: dict[str, ListedFile] = {}
+        """The state in which each file was first read. A file that has grown since then has a live writer."""
+        self._undated: set[str] = set()
+        """The files with ambiguous dates, which are read again after any other file, since that may show the order."""
+        self._unmatched: list[str] = []
         self._missing: set[str] = set()
         """The logs that the previous scan did not find."""
         self._idle: set[str] = set()
@@ -163,7 +169,7 @@ class FileSource(Source):
 
     @property
     def skipped(self) -> int:
-        """The number of files and lines that were skipped."""
+        """The number of files that were skipped."""
         return self._reports.count
 
     def attach(self, destination: Destination) -> None:
@@ -172,15 +178,9 @@ class FileSource(Source):
         topic = destination.topic
         key = self._options.key
         has_rows = self._options.format in ("csv", "parquet") or (self._options.format and key)
-        table = next(
-            (
-                description
-                for description in descriptions_of(cluster, topic)
-                if description.location == FILES and description.kind
-            ),
-            None,
-        )
-        if table is not None and not (key and key == table.key_columns):
+        own = next((found for found in descriptions_of(cluster, topic) if found.location == FILES), None)
+        has_own_key = own is not None and bool(key) and key == own.key_columns
+        if own is not None and own.kind and not own.key_use and not has_own_key:
             raise ConnectorError(
                 f"topic {topic!r} was imported with --replace (replace=True); repeat its options, or use a new topic"
             )
@@ -189,16 +189,27 @@ class FileSource(Source):
         if self._options.line_time:
             self._accepted_times = AcceptedTimes(cluster, topic)
         self._compare_columns_with(destination)
-        described = described_files(key, is_table=table is not None)
-        if has_rows and key and table is None and not destination.is_transformed:
-            described = replace(described, has_row_keys=has_row_keys(cluster, topic))
-            self._repeated_keys = RepeatedKeys(destination, described)
-        destination.describe(topic, described if has_rows else None)
+        self._read_limits(destination)
+        described = described_files(key, is_table=False)
+        if own is not None and has_own_key:
+            described = replace(described, kind=own.kind, key_use=own.key_use, has_row_keys=own.has_row_keys)
         if has_rows and not destination.is_transformed:
-            self._check_declared_key(destination, "its rows have no keys")
+            self._check_declared_key(destination)
+            if key:
+                self._repeated_keys = RepeatedKeys(destination, described, self._options.append)
+                described = self._repeated_keys.rows
+        destination.describe(topic, described if has_rows else None)
         if self.has_cells and takes_cell_types(cluster, topic):
             self._topic_types = TopicTypes.of(cluster, topic)
             self._start_from(ColumnStates(self._topic_types.state, key))
+
+    def _read_limits(self, destination: Destination) -> None:
+        """Find out which records stop their file."""
+        self._skips_bad_rows = destination.misfits is not None
+        is_filtered = self.earlier_reads is None or self.earlier_reads.is_filtered
+        if not (self._skips_bad_rows or is_filtered):
+            allowed = int(readable_config(destination.cluster, destination.topic).get("max.message.bytes", 0))
+            self._value_bytes_max = min(max(allowed, REQUEST_BYTES_MIN), REQUEST_BYTES_MAX)
 
     def _compare_columns_with(self, destination: Destination | None) -> None:
         """Start to check for renamed columns, among the next files and against the topic of `destination`."""
@@ -211,36 +222,41 @@ class FileSource(Source):
         """Set the column types from which the next files start."""
         self._options = self._options._replace(csv=self._options.csv._replace(states=states))
 
-    def _check_declared_key(self, destination: Destination, effect: str) -> None:
-        """Warn if the topic is declared as a table with typed keys, and the source has no key column."""
+    def _check_declared_key(self, destination: Destination) -> None:
+        """Raise if the topic is declared as a table with typed keys, and the source has no key column."""
         declarations = () if self._options.key else declarations_of(destination.cluster, destination.topic)
         if any(
             declaration.kind == TABLE and declaration.key and declaration.key.format != "bytes"
             for declaration in declarations
         ):
-            message = f"it is declared as a table, but the import names no key column, so {effect}"
-            pitfalls.warn("import-lacks-key", f"topic {destination.topic!r}", message, count=0)
+            raise ConnectorError(
+                f"topic {destination.topic!r} is declared as a table, so the import needs --key (key=) to name the "
+                "column that has the keys"
+            )
 
     def expects_more(self) -> bool:
-        return self._last_rows.should_wait()
+        return self._has_more or self._last_rows.should_wait()
 
     def report_unread(self) -> None:
         for path in sorted(self.growing):
             Logger("streamlog.connectors").log(INFO, GROWING_MESSAGE, path)
         for path in sorted(self.unfinished - self.growing):
-            remedy = "If the file is finished, use --complete (complete=True) to copy it now"
-            if self._options.format is None and has_data_extension(path) and not CSV_NAME.search(path):
-                remedy += ". An import with --format json (format='json') needs no last newline"
-            pitfalls.warn(
-                "file-not-read",
-                f"the end of {path} was left for the next run",
-                "its last line has no newline yet, or its last record may be incomplete",
-                count=0,
-                remedy=remedy,
+            note(GROWING_MESSAGE % path)
+        names = [log.link or log.name for log in self._logs.by_number.values()]
+        for path in self._unmatched:
+            # An inbox is empty once its files have been archived, and so is a folder of logs before their rotation.
+            if not any(has_magic(path) or name.startswith(path) for name in names):
+                self._reports.skip_file(path, f"{path}: it matches no file")
+
+    def check_complete(self) -> None:
+        """Raise `ConnectorError` if the latest run has skipped a file."""
+        if summary := self._reports.summary():
+            raise ConnectorError(
+                f"the copy is incomplete, because {plural(self.skipped, 'file')} could not be read: {summary[0]}"
             )
 
     def details(self) -> dict[str, Any]:
-        """Return the skipped files and lines, for the connector's status."""
+        """Return the skipped files, for the connector's status."""
         summary = self._reports.summary()
         return {"skipped": summary} if summary else {}
 
@@ -255,47 +271,42 @@ class FileSource(Source):
         )
         return segment.origin(record)
 
-    def report_skipped(self, origin: str, reason: str) -> None:
-        """Report that the topic did not accept a record."""
-        self._reports.skip_line(origin, reason)
-
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        listing = Listing(self._paths, self._hidden, self._options.may_rotate)
+        listing = self._listing()
         names = (self.destination.connector, self.destination.topic) if self.destination else ("", "")
         position = upgraded_files(position or {}, *names, listing.targets)
         if self.earlier_reads is not None:
-            position = self.earlier_reads.resume(
-                position, listing, self._options.parsing, self.has_generated_name
-            )
+            position = self.earlier_reads.resume(position, listing, self._options, self.has_generated_name)
         self._logs = Logs(position)
-        if self._repeated_keys is not None:
-            others = self.earlier_reads.logs_of_others if self.earlier_reads else []
-            logs = [*others, *self._logs.by_number.values()]
-            self._repeated_keys.note_paths(log.link or log.name for log in logs if log.last_mark.position)
         self._last_rows = LastRows(self._clock)
         self._excluded.has_found = any(log.last_mark.position for log in self._logs.by_number.values())
         self._done = {}
-        self._copies = {}
         self._segments = []
         self._missing = set()
         try:
             listing = self._scan()
             for path in listing.unmatched:
-                pitfalls.warn(
-                    "file-not-read", f"{path} does not match any file yet", "nothing is read from it", count=0
-                )
+                note(f"{path} does not match any file yet")
+            for path in listing.linked_directories:
+                note(f"{path} is a link to a directory; to read its files, name it in the paths")
             while True:
                 yield from self._batches(listing)
                 listing = self._scan()
         finally:
-            self._report_copies(0)
             self._reports.flush()
+            if self._repeated_keys is not None:
+                self._repeated_keys.close()
+
+    def _listing(self) -> Listing:
+        return Listing(self._paths, self._hidden, self._options.may_rotate, self._options.wide_encoding)
 
     def _scan(self) -> Listing:
         self._last_rows.start_scan()
-        listing = Listing(self._paths, self._hidden, self._options.may_rotate)
+        listing = self._listing()
         self._links = listing.links
+        self._unmatched = listing.unmatched
+        self._earlier_files = None
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         files = sorted([*listing.files, *rotated], key=reading_order)
         if self._options.key and any(self._done.get(file.path) != file for file in files):
@@ -305,19 +316,14 @@ class FileSource(Source):
         self._report_unreadable(listing, rotated)
         self.unfinished &= paths
         self.growing &= paths
+        self._undated &= paths
+        for path in self._first_seen.keys() - paths:
+            del self._first_seen[path]
         for path in self._done.keys() - paths:
             file = self._done.pop(path)
             number = self._logs.of_file(file)
             if number is not None and self._is_older(file, FINISHED_MS):
                 self._idle.add(number)
-        for path in listing.linked_directories:
-            pitfalls.warn(
-                "file-not-read",
-                f"{path} is a link to a directory",
-                "it is not followed",
-                count=0,
-                remedy="Name it in the paths to read its files",
-            )
         return listing
 
     def _report_unreadable(self, listing: Listing, rotated: list[ListedFile]) -> None:
@@ -361,38 +367,13 @@ class FileSource(Source):
                 if file.path not in listing:
                     self._finish(file)
         yield from self._flush()
-        self._report_copies(QUIET_MS)
-        self._report_incomplete_documents()
+        for path in () if is_idle else self._undated:
+            self._done.pop(path, None)
         if is_stable:
             self._report_missing(listing)
         if is_idle and is_stable and not self._missing:
-            if self._repeated_keys is not None and not self._options.append:
-                self._repeated_keys.report()
-            if self._new_paths and self._options.format and self._may_repeat_rows():
-                self._check_new_files()
-            self._new_paths.clear()
             self._logs.evict(unreadable=self._unreadable)
             yield [], self._position()
-
-    def _check_new_files(self) -> None:
-        """Warn if the files that were just read from their start repeat rows of earlier ones."""
-        options = self._options
-        logs = self._logs.by_number.values()
-        check_rewritten_folders(self._new_paths, logs)
-        new_files = [
-            file
-            for path, file in self._files.items()
-            if path in self._new_paths and options.holds_data(path) and self._logs.has_read(file)
-        ]
-        if not new_files:
-            return
-        for path in corrected_paths(new_files, logs):
-            self._report_new_export(path)
-        if options.format != "parquet":
-            others = self.earlier_reads.logs_of_others if self.earlier_reads else []
-            check_cumulative_files(
-                new_files, [*others, *logs], options.csv if options.format == "csv" else None
-            )
 
     def _finish(self, file: ListedFile) -> None:
         """Record that a rotated file has been read, so that later runs need not decompress it again."""
@@ -401,30 +382,6 @@ class FileSource(Source):
         if number is not None and is_read and self._is_older(file, QUIET_MS):
             self._logs.edit(number).finished = file.modified_ns, file.size, self._clock.wall_ms()
 
-    def _report_copies(self, age_ms: int) -> None:
-        """Warn about the copies that are not part of a rotation in progress."""
-        for file, original in list(self._copies.items()):
-            is_current = self._files.get(file.path) == file and original.path in self._files
-            if is_current and age_ms and not self._is_older(file, age_ms):
-                continue
-            del self._copies[file]
-            with suppress(OSError, StreamlogError):
-                if is_current and is_prefix(file, original):
-                    subject = f"{file.path} is a copy of {original.path}"
-                    pitfalls.warn("file-is-copy", subject, "its lines are not read again", count=0)
-
-    def _report_incomplete_documents(self) -> None:
-        """Warn about idle files that end inside a document, which may hold any number of records."""
-        for path in sorted(self.unfinished) if self._options.format == "json" else ():
-            log = self._logs.by_number.get(self._logs.of_file(self._files[path]) or "")
-            if log is not None and log.is_unfinished and self._is_older(self._files[path], FINISHED_MS):
-                pitfalls.warn(
-                    "file-not-read",
-                    f"{path} ends in incomplete or invalid JSON",
-                    "that part has not been read",
-                    count=0,
-                )
-
     def _report_missing(self, listing: Listing) -> None:
         """Warn about the logs that two scans in a row have not found. A scan can miss a file that moves."""
         missing = self._logs.missing()
@@ -432,11 +389,11 @@ class FileSource(Source):
         moving = self._rotated_files.moving_stems() if lost else set()
         lost = {number for number in lost if stem_of(self._logs[number].name) not in moving}
         for number in sorted(lost, key=int):
-            log = self._logs[number]
+            log = self._logs.edit(number)
+            log.is_gone = True
             path = log.path
             size = log.last_mark.position
-            may_have_more = self._logs.give_up(number)
-            if path.startswith(self._unreadable):
+            if path.startswith(self._unreadable) or (log.is_stopped and not size and path in listing):
                 continue
             if log.is_unfinished:
                 pitfalls.warn(
@@ -446,10 +403,10 @@ class FileSource(Source):
                     if self._options.holds_table(path)
                     else f"the incomplete line after byte {size} is lost",
                 )
-            if not may_have_more:
+            if not log.may_have_more:
                 continue
-            if path in listing and (self._options.append or self._options.holds_table(path)):
-                self._report_new_export(path)
+            if path in listing and (self._options.append or self._holds_rows(path)):
+                log.is_overwritten = True
             elif path in listing:
                 pitfalls.warn(
                     "log-lines-lost",
@@ -470,24 +427,19 @@ class FileSource(Source):
         is_export = self._options.holds_table(log.path) and not log.path.endswith(".log")
         return self._options.complete or (is_export and len(set(log.written)) == 1)
 
-    def _may_repeat_rows(self) -> bool:
-        """Return whether neither an option nor the keys show if a file that replaces another has new rows."""
-        return not (self._options.append or (self._repeated_keys and self._repeated_keys.knows_rows))
-
-    def _report_new_export(self, path: str) -> None:
-        if self._may_repeat_rows():
-            effect = "it is copied from its start, and the topic also keeps the earlier rows"
-            warn_of_new_export(path, effect, has_key=bool(self._options.key))
+    def _holds_rows(self, path: str) -> bool:
+        """Return whether a file is an export, whose new version would repeat rows."""
+        return self._options.format is not None and self._options.holds_data(self._links.get(path, path))
 
     def _flush(self) -> Iterator[Batch]:
         """Yield the buffered records, if there are any: an empty batch would signal the end of the data."""
         records: list[Record] = []
         for segment in self._segments:
             records += segment.records
-        if records:
-            if self._repeated_keys is not None:
-                self._repeated_keys.check(records)
+        if records or (self.destination is not None and self.destination.misfits):
+            self._has_more = not records
             yield records, self._position()
+            self._has_more = False
         self._segments = []
 
     def _position(self) -> Mapping[str, Any]:
@@ -501,15 +453,22 @@ class FileSource(Source):
         return position
 
     def _skip(self, file: ListedFile, error: Exception) -> None:
-        if is_mistake(error):
+        if is_mistake(error) or getattr(error, "retriable", False):
             raise error
+        self.unfinished.discard(file.path)
+        if (number := self._logs.of_file(file)) is not None and not self._logs[number].is_stopped:
+            self._logs.edit(number).is_stopped = True
         reason = reason_of(error).removeprefix(f"{file.path} ")
-        if reason.startswith(("is ", "has ")):
+        if reason.startswith(("is ", "has ", "begins ", "ends ")):
             reason = f"it {reason}"
         description = reason if reason.startswith(file.path) else f"{file.path}: {reason}"
         if isinstance(error, StreamlogError) or not isinstance(error, OSError):
             is_quiet = self._is_older(file, QUIET_MS)  # otherwise it may be in the middle of compression
-            self._reports.skip_file(file.path, description, may_recover=not is_quiet)
+            may_recover = not is_quiet
+            if isinstance(error, AmbiguousDates) and file.path not in self._undated:
+                self._undated.add(file.path)
+                may_recover, is_quiet = True, False
+            self._reports.skip_file(file.path, description, may_recover)
             if is_quiet:
                 self._done[file.path] = file
         else:  # retried in each scan, because a change of permissions does not show in the listing
@@ -533,83 +492,136 @@ class FileSource(Source):
         )
         if number is None:
             self._reports.clear_file(path)
-            if original is not None:
-                self._copies[file] = original
             if original is None or self._logs.is_copy(file):
                 self._done[path] = file
             return
         log = self._logs[number]
+        if self._repeated_keys is not None:
+            self._repeated_keys.start_reading(given_path, is_new=not log.last_mark.position)
         if not log.last_mark.position:
-            self._start_file(path)
+            self._check_new_file(file)
         elif (
             options.holds_table(path)
             and log.has_all_of(file)
             and not had_other_options(log.parser, options.csv)
         ):
-            # An inbox may keep years of exports, so a finished one gets a reader only if that must warn.
+            # An inbox may keep years of exports, so a finished one gets a reader only to report other options.
             self._reports.clear_file(path)
             self._done[path] = file
             return
         headers = (("file", os.fsencode(given_path)), *options.record_headers)
-        if options.format == "parquet":
-            segments = parquet_segments(file, self._logs, number, headers, partial(self._refined, path, log))
-            yield from self._read_rows(file, number, segments)
-        else:
-            yield from self._read_text(file, number, headers)
+        is_new = not log.last_mark.position
+        try:
+            if options.format == "parquet":
+                segments = parquet_segments(
+                    file, self._logs, number, headers, partial(self._refined, file, log)
+                )
+                yield from self._read_rows(file, number, segments)
+            else:
+                yield from self._read_text(file, number, headers)
+        finally:
+            if is_new and self._earlier_files is not None:
+                self._earlier_files.add(number)
+
+    def _earlier(self) -> EarlierFiles:
+        others = self.earlier_reads.logs_of_others if self.earlier_reads else []
+        self._earlier_files = self._earlier_files or EarlierFiles(self._logs, others)
+        return self._earlier_files
+
+    def _check_new_file(self, file: ListedFile) -> None:
+        """Raise if a file that is read from its start has another encoding, or would leave the topic with old rows."""
+        options = self._options
+        keys = self._repeated_keys
+        if options.format in ("csv", "json") and (file.size > CHUNK_BYTES or compression_of(file.path)):
+            check_utf_8(chunks_of(file, options.csv.encoding))
+        if options.append or not self._holds_rows(file.path):
+            return
+        problem = self._earlier().replacement(file)
+        if problem and keys and keys.is_table:
+            given_path = self._links.get(file.path, file.path)
+            problem = None if keys.keeps_rows(given_path, partial(self._all_records, file)) else problem
+        if not problem and options.format != "parquet":
+            problem = self._earlier().repetition(file, options.csv if options.format == "csv" else None)
+            problem = None if problem and keys and keys.is_table else problem
+        if problem:
+            raise ConnectorError(
+                f"{file.path} {problem}, and the topic would also keep the earlier rows. To correct or delete rows, "
+                f"import the current files{'' if options.key else ' into a new topic'} with --replace (replace=True). "
+                f"If it has only new{' or corrected' if options.key else ''} rows, add --append (append=True)"
+            )
+
+    def _all_records(self, file: ListedFile) -> Iterator[Record]:
+        """Yield the readable records of a whole file, without changing or reporting anything."""
+        source = FileSource([], self._options)
+        source._options = self._options._replace(csv=self._options.csv._replace(states=None), complete=True)
+        source._skips_bad_rows = source._excluded.has_found = source._reports.is_silent = True
+        with suppress(StreamlogError):
+            for segment in source._read(file):
+                yield from segment.records
 
     def _read_text(self, file: ListedFile, number: str, headers: Headers) -> Iterator[Segment]:
         """Yield the new records of a text file, and then note whether its end is still to be read."""
         path = file.path
         options = self._options
         log = self._logs[number]
-        is_quiet = self._is_older(file, QUIET_MS)
         is_finished = self._is_older(file, FINISHED_MS)
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
-        splitter = self._splitter(file, log, is_finished)
-        split = self._refined_splitter(splitter, file, log)
-        is_plain = splitter is lines and options.pattern is None
-        bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
+        is_live = self._is_live(file, log)
+        is_complete = options.complete or is_closed
+        is_idle = is_finished and not (is_live or has_moved)
+        if options.strip_cr is not False and options.format is None and not log.last_mark.position:
+            log.parser[STRIPS_CR] = True
+        bad_rows: list[BadRow] = []
+        splitter = self._splitter(file, log, bad_rows, is_finished, is_complete)
         rules = Rules(
-            split,
-            bytes_max,
-            options.complete or is_closed,
-            is_quiet,
-            is_csv=options.format == "csv",
-            headers=headers,
-            needs_whole_documents=self._needs_whole_documents and options.format == "json",
+            self._refined_splitter(splitter, file, log),
+            bad_rows,
+            partial(self._refined, file, log),
+            options.csv.states.undone_on_error if options.csv.states else nullcontext,
+            None if options.wide_encoding else options.csv.encoding,
+            DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX,
+            is_complete or (is_idle and options.format != "csv"),
+            self._is_older(file, QUIET_MS),
+            options.format,
+            headers,
+            0 if options.excluded or options.complete else OPEN_ROW_BYTES_MAX,
         )
-        reader = FileReader(file, self._logs, number, rules, self._reports)
-        is_first = not reader.start
+        reader = FileReader(file, self._logs, number, rules)
         for segment in reader.segments():
-            if is_first and options.format != "csv":
-                self._check_first_line(path, segment.content, is_plain)
-            if reader.continues_line and not (options.complete or options.format):
-                warn_of_content(
-                    path, "has grown after its last line was read without a newline, so that line is split"
-                )
-            is_first = False
             self._note_rows(path, number, segment.records)
-            yield segment._replace(records=without_returns(segment.records)) if options.strip_cr else segment
-        self._reports.clear_file(path)
+            yield segment
         if isinstance(splitter, CsvRecords) and splitter.is_only_header(reader.remainder):
+            self._reports.clear_file(path)
             return  # a later scan reads it, when it has rows or is quiet
-        if bool(reader.remainder.strip()) != log.is_unfinished:
-            self._logs.edit(number).is_unfinished = not log.is_unfinished
-        if reader.remainder:
+        has_rest = bool(reader.remainder.strip())
+        if has_rest != log.is_unfinished:
+            self._logs.edit(number).is_unfinished = has_rest
+        if has_rest and is_idle:
+            raise UnsupportedOperationError(
+                "ends in an incomplete row; if that is its end, use --complete (complete=True)"
+            )
+        self._reports.clear_file(path)
+        if has_rest:
             self.unfinished.add(path)
             if options.first_line and reader.remainder.rstrip(b"\0").endswith(b"\n"):
                 self.growing.add(path)
-            if isinstance(splitter, CsvRecords) and not is_finished and splitter.would_take(reader.remainder):
+            elif not (is_finished or is_live) and (
+                options.format == "csv" or not is_log_path(log.link or path)
+            ):
                 self._last_rows.add(path, FINISHED_MS - self._age_ms(file.modified_ns))
-            if is_first and options.format is None:
-                self._check_first_line(path, reader.remainder, False)
-            if has_moved and not is_closed:
-                return
-        may_wait = not is_plain and options.format != "json"  # the last record may only need more time
-        if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
+        # The last record may only need more time.
+        if not reader.remainder or (is_closed if has_moved else is_finished):
             self._done[path] = file
+
+    def _is_live(self, file: ListedFile, log: Log) -> bool:
+        """Return whether a file is known to have a writer that may pause in the middle of a line."""
+        first = self._first_seen.get(file.path)
+        if first is None or first.inode != file.inode:
+            first = self._first_seen[file.path] = file
+        has_continued = False in (log.parser.get(OPEN_LINE), log.parser.get("open_row"))
+        return has_continued or (first.size != file.size and not self._holds_rows(file.path))
 
     def _read_rows(
         self, file: ListedFile, number: str, segments: Iterator[RowSegment]
@@ -624,36 +636,98 @@ class FileSource(Source):
         self._reports.clear_file(file.path)
         self._done[file.path] = file
 
-    def _start_file(self, path: str) -> None:
-        """Note that a file is read from its start."""
-        self._new_paths.add(path)
-        if self._repeated_keys is not None:
-            self._repeated_keys.start_file(self._links.get(path, path))
-
     def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
-        """Check the columns of a file's next records, and mark an export as unfinished until its end is reached."""
-        options = self._options
-        destination = self.destination
-        if options.holds_table(path):
+        """Note the types of a file's next records, and mark an export as unfinished until its end is reached."""
+        if self._options.holds_table(path):
             self._logs.edit(number).is_unfinished = True
         if records and (types := types_of(records[0].headers)):
             self._seen_types.update(types.specs.items())
+
+    def _refined(
+        self,
+        file: ListedFile,
+        log: Log,
+        segment: Segment | RowSegment,
+        bad: Iterable[tuple[str, BadRow]] = (),
+    ) -> list[Record]:
+        """Return a file's next records as they are written, and pass its `bad` rows to the error policy.
+
+        Raises:
+            StreamlogError: The file stops before this segment.
+        """
+        options = self._options
+        keys = self._repeated_keys
+        given_path = self._links.get(file.path, file.path)
+        is_first = not log.last_mark.position
+        rejected: list[tuple[Record, Exception]] = []
+
+        def reject(origin: str, row: BadRow) -> None:
+            error = SerializationError(f"{origin}: {row.problem}")
+            if row.is_fatal:
+                raise error
+            if not self._skips_bad_rows:
+                raise SerializationError(
+                    f"{error}. Correct it, or skip such records with --dead-letters TOPIC"
+                )
+            value = None if options.excluded else row.text or None
+            rejected.append((Record(value=value, headers=(("file", os.fsencode(given_path)),)), error))
+
+        for origin, row in bad:
+            reject(origin, row)
+        records = segment.records
+        if options.format is None and isinstance(segment, Segment):
+            self._check_lines(file.path, log, segment)
+            if b"\r" in segment.content and (
+                log.parser.get(STRIPS_CR) if options.strip_cr is None else options.strip_cr
+            ):
+                records = without_returns(records)
+        unfit: list[Record] = []
+        records = with_keys(self._excluded.removed_from(records, unfit), options.key, is_first)
+        for _ in unfit:
+            reject(
+                file.path, BadRow(0, b"", "a line has no fields, so the excluded columns cannot be removed")
+            )
+        segment = segment._replace(records=records)
+        if options.key and (keyless := [record for record in records if record.key is None]):
+            problem = f"no value for the key {', '.join(options.key)}"
+            if keys and keys.is_table:
+                for record in keyless:
+                    reject(
+                        segment.origin(record),
+                        BadRow(0, record.value or b"", f"a row of a table has {problem}"),
+                    )
+                records = [record for record in records if record.key is not None]
+            else:
+                self._reports.note(file.path, f"has rows with {problem}, which got no key")
+        self._check_records(file.path, segment, is_first)
+        if keys is not None and records:
+            is_late = self._earlier().is_late(given_path)
+            records = keys.checked(given_path, records, is_late, partial(self._all_records, file))
+        self._rejected += len(rejected)
+        if self.destination is not None and self.destination.misfits is not None:
+            self.destination.misfits += rejected
+        return records
+
+    def _check_records(self, path: str, segment: Segment | RowSegment, is_first: bool) -> None:
+        """Raise if the topic would reject a record for its size, or the columns are not those of the topic."""
+        options = self._options
+        destination = self.destination
+        records = segment.records
+        limit = self._value_bytes_max
+        if limit is not None and segment.size > limit // 2:
+            for record in (record for record in records if len(record.value or b"") > limit):
+                raise RecordTooLargeError(
+                    f"{segment.origin(record)}: {len(record.value)} bytes are too large for the topic; raise its "
+                    f"max.message.bytes, up to {REQUEST_BYTES_MAX >> 20} MiB, or skip such records with "
+                    "--dead-letters TOPIC"
+                )
         if not records or destination is None or destination.is_transformed:
             return
         declared = destination.declared_rows(destination.topic)
         if declared and options.format in ("csv", "parquet") and not options.csv.columns:
             declared.check_header(path, records[0].value, options.key)
-        if (
-            self._renamed_columns is not None
-            and path in self._new_paths
-            and not (declared and declared.has_fields)
-        ):
+        if self._renamed_columns is not None and is_first and not (declared and declared.has_fields):
             self._renamed_columns.check(path, records[0])
-
-    def _refined(self, path: str, log: Log, records: list[Record]) -> list[Record]:
-        """Return the next records of a file with their keys, and without the excluded columns."""
-        records = self._excluded.removed_from(records, path)
-        return with_keys(records, self._options.key, path, is_first=not log.last_mark.position)
 
     def _declared_kind(self, column: str) -> str:
         """Return the kind that the topic's class gives a column. Keys are always spelled by their inferred types."""
@@ -680,56 +754,65 @@ class FileSource(Source):
             return None if is_key else self._topic_types.date_order(column)
         return orders.pop() if len(orders) == 1 else None
 
-    def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
+    def _splitter(
+        self, file: ListedFile, log: Log, bad_rows: list[BadRow], is_finished: bool, is_complete: bool
+    ) -> Split:
         options = self._options
-        warn = partial(warn_of_content, file.path)
+        note_on_file = partial(self._reports.note, file.path)
         if options.format == "json":
-            return json_documents(
-                warn, options.envelopes, options.items, reports_invalid=not options.excluded
-            )
+            may_grow = not (is_complete or compression_of(file.path))
+            return json_documents(note_on_file, bad_rows, options.envelopes, options.items, may_grow)
         if options.format == "csv":
-            exclusion = Exclusion(options.excluded.matches, partial(self._excluded.skip, file.path))
+            excludes = options.excluded.matches if options.excluded else None
+            reread = partial(chunks_of, file, options.csv.encoding)
             records = CsvRecords(
-                log.parser, options.csv, warn, is_finished, exclusion if options.excluded else None
+                log.parser, options.csv, note_on_file, bad_rows, is_finished, excludes, reread
             )
             if log.last_mark.position and "layout" not in log.parser:  # it was read as plain lines so far
-                with open_listed(file) as content:
-                    records.look(content.read(CHUNK_BYTES))
+                records.look(next(reread()))
             return records
         if options.first_line is not None:
-            return MultilineRecords(options.first_line, file, log)
+            return MultilineRecords(options.first_line, file, log, note_on_file)
         return rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
 
     def _refined_splitter(self, split: Split, file: ListedFile, log: Log) -> Split:
         """Add the steps that follow splitting. A line is dated before a pattern or `exclude` can drop its time."""
         options = self._options
+        note_on_file = partial(self._reports.note, file.path)
         if options.line_time:
             group = None if options.pattern is None else partial(time_group, options.pattern)
-            split = LineTimes(split, file, log.parser, options.csv.date_order, self._accepted_times, group)
+            split = LineTimes(
+                split, file, log.parser, options.csv.date_order, self._accepted_times, note_on_file, group
+            )
         if options.pattern is not None:
             split = PatternRecords(
                 split,
                 options.pattern,
                 log.parser,
                 options.csv,
-                partial(warn_of_content, file.path),
+                None if options.excluded else note_on_file,
                 file.modified_ns // 1_000_000,
-                reports_unmatched=not options.excluded,
             )
-        if options.key or options.excluded:
-            split = refined(split, partial(self._refined, file.path, log), log)
         return split
 
-    def _check_first_line(self, path: str, content: bytes, is_plain: bool) -> None:
-        """Warn if the start of a file suggests that it is not read as its owner expects."""
-        line, newline, _ = content.partition(b"\n")
-        warning = line_ending_warning(line.rstrip(b"\r"), not newline)  # Windows line endings are correct
-        if b"\0" in line:
-            warn_of_content(path, NUL_WARNING)
-        elif warning is not None:
-            warn_of_content(path, warning)
-        elif is_plain and line.strip() in (b"[", b"{"):
-            warn_of_content(
-                path,
-                "contains multi-line JSON, and each line became a record; use format='json' (--format json)",
+    def _check_lines(self, path: str, log: Log, segment: Segment) -> None:
+        """Reject a file whose lines end in carriage returns, and report lines that may be unexpected."""
+        if segment.reader.continues_line and not self._options.complete:
+            outcome = (
+                "it was copied again in full"
+                if log.parser.get(OPEN_LINE)
+                else "the rest became a separate record"
             )
+            self._reports.note(
+                path, f"continued its last line after that was copied without a newline; {outcome}"
+            )
+        if log.last_mark.position:
+            return
+        line, newline, _ = segment.content.partition(b"\n")
+        if not newline and b"\r" in line[:-1] and (has_data_extension(path) or not self._options.complete):
+            raise UnsupportedOperationError(NO_NEWLINE)
+        if segment.reader.splits_lines and line.strip() in (b"[", b"{"):
+            message = (
+                "contains multi-line JSON, and each line became a record; use --format json (format='json')"
+            )
+            self._reports.note(path, message)

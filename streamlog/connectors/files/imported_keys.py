@@ -1,14 +1,16 @@
-"""Read the keys that files have brought into a topic, the newest first, with memory for only one file at a time."""
+"""Find the files from which a topic has received some keys.
+
+A short run searches the topic for each batch. A longer one copies the topic's keys to a temporary SQLite database,
+which also has the keys of the run. So the result is exact, and needs no more memory for a large topic.
+"""
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Collection, Iterator
 from contextlib import closing
-from heapq import merge
-from itertools import groupby
+from itertools import groupby, repeat
 from typing import TYPE_CHECKING, Final
-
-import msgspec
 
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 
@@ -16,105 +18,77 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
 
-STEP_OFFSETS: Final = 16_384
-"""The number of offsets of a partition that are read in one step."""
-_KEYS: Final = frozenset({"key"})
-_WITH_FILES: Final = frozenset({"key", "headers", "timestamp"})
-
-
-class ImportedFile(msgspec.Struct):
-    """Consecutive records of one partition that came from the same path, and have different keys."""
-
-    path: bytes | None
-    newest_ms: int
-    oldest_ms: int
-    keys: set[bytes | None]
-    repeats_key: bool = False
-    """Whether the record before them has the same path, and one of these keys."""
+SEARCHES_MAX: Final = 4
+"""The number of batches for which the topic is searched before its keys are copied."""
+_PARAMETERS_MAX: Final = 900
 
 
 class ImportedKeys:
-    """The records that a topic had committed when this object was created."""
+    """The keys that a topic had when this object was created, and those that were added since.
+
+    Attributes:
+        database: Its context manager makes a sequence of calls atomic.
+        has_repeats: Whether the topic has a key twice from one path. This is known once `find` has found one of its keys.
+    """
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._cluster = cluster
         self._topic = topic
         with closing(LogFollower(cluster, topic)) as follower:
-            self._ranges = stable_ranges(follower.views()[1])
+            ranges = stable_ranges(follower.views()[1])
+        self._unloaded = [(number, offsets) for number, offsets in ranges.items() if offsets]
+        self._searches_left = SEARCHES_MAX
+        self._paths: list[bytes | None] = []
+        """The path of each file by number. A path has one for the topic's records, and one for each version read."""
+        self.has_repeats = False
+        self.database = sqlite3.connect("", check_same_thread=False)
+        self.database.execute("CREATE TABLE keys (key, file, PRIMARY KEY (key, file)) WITHOUT ROWID")
 
-    def __len__(self) -> int:
-        """Return the number of offsets."""
-        return sum(map(len, self._ranges.values()))
+    def new_file(self, path: bytes | None) -> int:
+        """Return the number for the keys of another file."""
+        self._paths.append(path)
+        return len(self._paths) - 1
 
-    def keep_newest(self, count: int) -> None:
-        """Leave out all but about `count` offsets. Each partition keeps the same share of its own."""
-        total = len(self)
-        if total > count:
-            self._ranges = {
-                number: offsets[len(offsets) * (total - count) // total :]
-                for number, offsets in self._ranges.items()
-            }
+    def add(self, file: int, keys: Collection[bytes]) -> bool:
+        """Add the next keys of a file. Return False if it repeats one."""
+        added = self.database.executemany("INSERT OR IGNORE INTO keys VALUES (?, ?)", zip(keys, repeat(file)))
+        return added.rowcount == len(keys) or not keys
 
-    def has_any(self, keys: Collection[bytes | None]) -> bool:
-        """Return whether any of the keys occurs. This is several times faster than reading the `files`."""
-        wanted = set(keys)
+    def find(self, file: int, keys: list[bytes]) -> list[tuple[bytes, bytes | None]]:
+        """Return those of the keys that other files have, each with the path of such a file."""
+        if self._unloaded:
+            self._searches_left -= 1
+            wanted = set(keys)
+            if self._searches_left < 0 or not all(
+                wanted.isdisjoint(part.keys or ()) for part in self._parts("key")
+            ):
+                self._load()
+        found = []
+        for start in range(0, len(keys) if len(self._paths) > 1 else 0, _PARAMETERS_MAX):
+            some = keys[start : start + _PARAMETERS_MAX]
+            query = f"SELECT key, file FROM keys WHERE file <> ? AND key IN ({','.join('?' * len(some))})"
+            found += [(key, self._paths[other]) for key, other in self.database.execute(query, [file, *some])]
+        return found
+
+    def keys_from(self, path: bytes) -> Iterator[bytes]:
+        """Yield the keys of all versions of a file."""
+        self._load()
+        files = ",".join(str(file) for file, own in enumerate(self._paths) if own == path)
+        return (key for (key,) in self.database.execute(f"SELECT key FROM keys WHERE file IN ({files})"))
+
+    def _load(self) -> None:
+        files: dict[bytes | None, int] = {}
+        with self.database:
+            for part in self._parts("key", "headers"):
+                rows = zip(part.headers or repeat(()), part.keys or (), strict=False)
+                for headers, run in groupby(rows, lambda row: row[0]):
+                    path = dict(headers).get("file")
+                    if path not in files:
+                        files[path] = self.new_file(path)
+                    if not self.add(files[path], [key for _, key in run if key is not None]):
+                        self.has_repeats = True
+        self._unloaded = []
+
+    def _parts(self, *fields: str) -> Iterator[Columns]:
         with closing(LogFollower(self._cluster, self._topic)) as follower:
-            parts = (part for number in self._ranges for part in self._parts(follower, number, _KEYS))
-            return not all(wanted.isdisjoint(_keys_of(part)) for part in parts)
-
-    def files(self, keys_max: int) -> Iterator[ImportedFile]:
-        """Yield the files of all partitions, the newest first. One with more than `keys_max` keys is divided."""
-        with closing(LogFollower(self._cluster, self._topic)) as follower:
-            by_partition = [
-                _files_in(self._parts(follower, number, _WITH_FILES), keys_max) for number in self._ranges
-            ]
-            yield from merge(*by_partition, key=lambda file: file.newest_ms, reverse=True)
-
-    def _parts(self, follower: LogFollower, number: int, fields: frozenset[str]) -> Iterator[Columns]:
-        """Yield the batches of a partition in reverse order."""
-        offsets = self._ranges[number]
-        for end in range(len(offsets), 0, -STEP_OFFSETS):
-            span = number, offsets[max(0, end - STEP_OFFSETS) : end]
-            yield from reversed(list(follower.read_spans([span], fields)))
-
-
-def _files_in(parts: Iterator[Columns], keys_max: int) -> Iterator[ImportedFile]:
-    """Group the records of one partition, whose batches come in reverse order."""
-    file: ImportedFile | None = None
-    for path, keys, time_ms in _runs_in(parts):
-        if file is not None and (file.path != path or len(file.keys) >= keys_max):
-            yield file
-            file = None
-        file = file or ImportedFile(path, time_ms, time_ms, set())
-        file.oldest_ms = min(file.oldest_ms, time_ms)
-        distinct = set(keys)
-        if len(distinct) == len(keys) and file.keys.isdisjoint(distinct):
-            file.keys |= distinct
-            continue
-        for key in reversed(keys):
-            if key in file.keys:
-                file.repeats_key = True
-                yield file
-                file = ImportedFile(path, time_ms, time_ms, set())
-            file.keys.add(key)
-    if file is not None:
-        yield file
-
-
-def _runs_in(parts: Iterator[Columns]) -> Iterator[tuple[bytes | None, list[bytes | None], int]]:
-    """Yield the path, the keys and the last timestamp of each run of records with equal headers, the last first."""
-    for part in parts:
-        assert part.timestamps is not None
-        end = len(part)
-        for headers, run in groupby(reversed(part.headers or [()] * end)):
-            start = end - len(list(run))
-            keys = _keys_of(part)[start:end]
-            if None in keys:
-                keys = [key for key in keys if key is not None]
-            yield dict(headers).get("file"), keys, part.timestamps[end - 1]
-            end = start
-
-
-def _keys_of(part: Columns) -> list[bytes | None]:
-    assert part.keys is not None
-    return part.keys
+            yield from follower.read_spans(self._unloaded, frozenset(fields))

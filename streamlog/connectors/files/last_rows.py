@@ -1,4 +1,4 @@
-"""Delay the end of a run until its CSV files are finished, so that it has their last rows; see `csv_records`.
+"""Delay the end of a run until its files are finished, so that it has their last records or can report them.
 
 A run waits only once. A file that changes in the meantime does not prolong the wait.
 """
@@ -19,7 +19,7 @@ _ROUNDING_MS: Final = 10
 
 
 class LastRows:
-    """The files of one run whose last row only needs more time."""
+    """The files of one run whose last record only needs more time."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -34,7 +34,7 @@ class LastRows:
         self._scanned_ms = self._clock.monotonic_ms()
 
     def add(self, path: str, remaining_ms: int) -> None:
-        """Note a file whose last row will be copied if it does not change for this long."""
+        """Note a file whose end will be copied or reported if it does not change for this long."""
         if remaining_ms <= FINISHED_MS + CLOCK_ERROR_MS:
             self._finished_ms[path] = self._clock.monotonic_ms() + remaining_ms
 
@@ -48,7 +48,7 @@ class LastRows:
             first, *others = sorted(self._finished_ms)
             Logger("streamlog.connectors").log(
                 WARNING,
-                "waiting %d s for the last row of %s, which may still be growing; if the files are finished, "
+                "waiting %d s for the last record of %s, which may still be growing; if the files are finished, "
                 "--complete (complete=True) avoids the wait",
                 max(1, ceil((last_ms - self._clock.monotonic_ms()) / 1000)),
                 f"{first} and {plural(len(others), 'other file')}" if others else first,

@@ -20,18 +20,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import runtime_of
 from streamlog.config import TopicConfig
 from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split
-from streamlog.errors.wording import plural
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.generic_logs import SENTENCE
 from streamlog.files.json_logs import log_field
 from streamlog.files.log_lines import FORMAT, LOOSE, format_of, header_of, is_continuation, line_of
-from streamlog.files.log_times import date_orders, has_zone, numeric_date, parse_timestamp
+from streamlog.files.log_times import ORDERS, date_orders, has_zone, numeric_date, parse_timestamp
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.clock import SystemClock
@@ -47,7 +46,7 @@ SAMPLE_BYTES: Final = 1 << 16
 """The size of the beginning of a file that shows its layout."""
 BANNER_LINES_MAX: Final = 10
 RECENT_MS: Final = 60_000
-"""A recent file with so few lines may be a live log that has only printed its banner, and so needs no warning."""
+"""A recent file with so few lines may be a live log that has only printed its banner, and so needs no message."""
 DISORDER_MS_MAX: Final = 60_000
 """The time by which a line may precede the one before it, because threads write them."""
 SEND_MS_MAX: Final = 30_000
@@ -70,7 +69,7 @@ class AcceptedTimes:
         self._expiry_ms = self._clock.monotonic_ms()
         self._has_logged = False
 
-    def checked(self, times: list[int | None], path: str) -> list[int]:
+    def checked(self, times: list[int | None], note: Callable[[str], object]) -> list[int]:
         """Return the times, with that of the import in place of those that are missing or would be rejected."""
         self._refresh()
         now_ms = self._clock.wall_ms()
@@ -82,13 +81,10 @@ class AcceptedTimes:
             problem, limit = (
                 ("in the future", _LIMITS[1]) if rejected[0] > latest else ("too old", _LIMITS[0])
             )
-            pitfalls.warn(
-                "file-misread",
-                f"{path} has times that topic {self._topic!r} rejects",
-                f"{plural(len(rejected), 'line')} got the time of the import, "
-                f"because timestamp {rejected[0]} is {problem}",
-                remedy="A time without a zone is read in this process's time zone, which TZ sets. If the times are "
-                f"right and after 1970, raise the topic's {limit}",
+            note(
+                f"has times that topic {self._topic!r} rejects, such as {rejected[0]}, which is {problem}, so those "
+                "lines got the time of the import. A time without a zone is read in this process's time zone, which "
+                f"TZ sets. If the times are right and after 1970, raise the topic's {limit}"
             )
         return [time if time is not None and earliest <= time <= latest else now_ms for time in times]
 
@@ -123,6 +119,7 @@ class LineTimes:
         log: dict[str, Any],
         order: str | None,
         accepted: AcceptedTimes | None,
+        note: Callable[[str], object],
         time_group: Callable[[bytes], str | None] | None = None,
     ) -> None:
         """Create a splitter.
@@ -133,6 +130,7 @@ class LineTimes:
             log: The stored state of the file. This class owns its entries `PREVIOUS_FIELD` and `ORDERS_FIELD`.
             order: The user's `date_order`.
             accepted: The limits of the topic, if it is known.
+            note: A callback for messages about the file.
             time_group: Returns a record's time according to the user's pattern, if that has a group for it.
         """
         self._split = split
@@ -140,6 +138,7 @@ class LineTimes:
         self._log = log
         self._order = order
         self._accepted = accepted
+        self._note = note
         self._time_group = time_group
         self._today = datetime.fromtimestamp(file.modified_ns // 10**9, timezone.utc).date()
 
@@ -153,7 +152,7 @@ class LineTimes:
         if self._accepted is None:
             timestamps = [NO_TIMESTAMP if time is None or time < 0 else time for time in times]
         else:
-            timestamps = self._accepted.checked(times, self._file.path)
+            timestamps = self._accepted.checked(times, self._note)
         return [replace(record, timestamp=ms) for record, ms in zip(records, timestamps, strict=True)], size
 
     def _times(self, records: list[Record]) -> list[int | None]:
@@ -177,9 +176,9 @@ class LineTimes:
             # A banner must not get today's date, which would make the rest of a backfill late for its windows.
             times[:first] = [times[first]] * first
         if unreadable is not None:
-            self._warn_of_unreadable(unreadable)
+            self._report_unreadable(unreadable)
         elif first is None:
-            self._warn_of_missing(records)
+            self._report_missing(records)
         return times
 
     def _written(self, value: bytes) -> _Written | None:
@@ -236,24 +235,20 @@ class LineTimes:
             return time_ms
         return None
 
-    def _warn_of_unreadable(self, text: str) -> None:
-        pitfalls.warn(
-            "file-misread",
-            f"{self._file.path} has times that are ambiguous or invalid",
-            f"lines with a time such as {text!r:.60} got the time of the import",
-            remedy="If the order of day and month is unclear, import the file into a new topic with --date-order "
-            "(date_order=)",
-        )
+    def _report_unreadable(self, text: str) -> None:
+        if not self._order and any(parse_timestamp(text, order, self._today) for order in ORDERS):
+            raise UnsupportedOperationError(
+                f"has ambiguous dates such as {text!r:.60}; use --date-order dmy, mdy or ymd (date_order=)"
+            )
+        self._note(f"has invalid times, whose lines got the time of the import, such as {text!r:.60}")
 
-    def _warn_of_missing(self, records: list[Record]) -> None:
+    def _report_missing(self, records: list[Record]) -> None:
         count = sum(bool((record.value or b"").strip()) for record in records)
         is_recent = SystemClock().wall_ms() - self._file.modified_ns // 10**6 < RECENT_MS
         if count > (BANNER_LINES_MAX if is_recent else 0):
-            pitfalls.warn(
-                "file-misread",
-                f"{self._file.path} has no times in a known layout",
-                "its lines got the time of the import",
-                remedy="To read another layout, give --pattern (pattern=) a group named time",
+            self._note(
+                "has no times in a known layout, so its lines got the time of the import; to read another layout, "
+                "give --pattern (pattern=) a group named time"
             )
 
 

@@ -10,10 +10,10 @@ A file in another layout never matches, so each of its lines is a record.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from itertools import pairwise
 from typing import Final
 
-from streamlog import pitfalls
 from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_identity import Log
 from streamlog.connectors.files.file_listing import ListedFile
@@ -30,7 +30,10 @@ MATCHED_FIELD: Final = "first_line_matched"
 class MultilineRecords:
     """A `file_records.Split` for one file, whose records each start with a line that matches a pattern."""
 
-    def __init__(self, first_line: re.Pattern[bytes], file: ListedFile, log: Log) -> None:
+    def __init__(
+        self, first_line: re.Pattern[bytes], file: ListedFile, log: Log, note: Callable[[str], object]
+    ) -> None:
+        self._note = note
         self._first_line = first_line
         self._file = file
         self._log = log
@@ -53,9 +56,10 @@ class MultilineRecords:
         if bounds[-1] > first_match:
             self._log.parser[MATCHED_FIELD] = True
         if any(end - start > 1 and _is_entry(lines[end - 1]) for start, end in pairwise(bounds)):
-            message = "has entries of another layout after a line that matches first_line, so they became one record"
-            remedy = "Copy the file without --first-line (first_line=), or with a pattern that matches all its entries"
-            pitfalls.warn("file-misread", self._file.path, message, remedy=remedy)
+            self._note(
+                "has entries of another layout after a line that matches --first-line (first_line=), so they "
+                "became one record; copy it without that option, or with a pattern that matches all its entries"
+            )
         values = [b"\n".join(lines[start:end]) for start, end in pairwise(bounds)]
         return [Record(value=value, headers=headers) for value in values], size
 

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
-from functools import partial
-from itertools import chain
 from typing import NamedTuple
 
-from streamlog.connectors.files.file_content import CHUNK_BYTES, MARK_BYTES, checksum_of, head_of, open_listed
+from streamlog.connectors.files.file_content import MARK_BYTES, checksum_of, chunks_of, head_of, open_listed
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.files import compression_of
 from streamlog.files.parquet_rows import ParquetRows, spooled
 from streamlog.record import Headers, Record
 
@@ -41,24 +39,22 @@ def parquet_segments(
     logs: Logs,
     number: str,
     headers: Headers,
-    refine: Callable[[list[Record]], list[Record]],
+    refine: Callable[[RowSegment], list[Record]],
 ) -> Iterator[RowSegment]:
     """Yield the rows that have not been read, after `refine`. The log is advanced before each segment."""
     start = logs[number].parser.get("rows", 0)
-    with ExitStack() as stack:
-        conversions: list[str] = []  # they are reported by the first read
-        opened = stack.enter_context(open_listed(file, lambda _, done: conversions.append(done)))
-        chunks = chain([opened.read(1)], iter(partial(opened.read, CHUNK_BYTES), b""))
-        content = stack.enter_context(spooled(chunks)) if conversions else opened
+    with spooled(chunks_of(file)) if compression_of(file.path) else open_listed(file) as content:
         size = content.seek(0, os.SEEK_END)
         content.seek(max(0, size - MARK_BYTES))
         tail = content.read()
         rows = ParquetRows(content, file.path)
         headers = (*headers, *rows.headers)
         for values in rows.batches(start):
-            records = refine([Record(value=value, headers=headers) for value in values])
+            records = [Record(value=value, headers=headers) for value in values]
+            segment = RowSegment(file.path, records, sum(map(len, values)), start)
+            records = refine(segment)
             if not start:
                 logs.advance(number, size, tail, head_of(file), checksum_of(file, size), file.modified_ns)
             logs.edit(number).parser["rows"] = start + len(values)
-            yield RowSegment(file.path, records, sum(map(len, values)), start)
+            yield segment._replace(records=records)
             start += len(values)

@@ -4,7 +4,7 @@
     2026-01-05T12:00:01+02:00 ann took 12 ms      {"time":"2026-01-05 10:00:01","user":"ann","ms":"12"}
 
 As for CSV, the values are strings and their inferred types are in a record header. A group named `time` is
-rewritten in ISO format if it is a timestamp. A line that does not match is copied unchanged, with a warning.
+rewritten in ISO format if it is a timestamp. A line that does not match is copied unchanged.
 """
 
 from __future__ import annotations
@@ -21,14 +21,12 @@ from streamlog.connectors.files.file_records import Split
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import HEADER
 from streamlog.files.continued_inference import inference_for
-from streamlog.files.csv_inference import Column, missing_problem
+from streamlog.files.csv_inference import Column
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.log_times import needs_order, parse_timestamp
 from streamlog.record import Headers, Record
 
 _PCRE_GROUP: Final = re.compile(r"(?<!\\)\(\?<(?=\w+>)")
-_NO_VALUE: Final = "-"
-"""The null marker of nginx, Apache and syslog. Reading it as null is not a guess in a log, so it is not reported."""
 _COLOURS: Final = re.compile(r"\x1b\[[\d;]*m")
 
 
@@ -73,9 +71,8 @@ class PatternRecords:
         pattern: re.Pattern[str],
         log: dict[str, Any],
         options: CsvOptions,
-        warn: Callable[[str], object],
+        note: Callable[[str], object] | None,
         modified_ms: int,
-        reports_unmatched: bool = True,
     ) -> None:
         """Create a splitter.
 
@@ -85,17 +82,14 @@ class PatternRecords:
                 has the flag `(?s)`. In the first case, the other lines are appended to `message`.
             log: The stored state of the file. This class owns its `group_types` entry.
             options: The user's `types`, `decimal` and `date_order`.
-            warn: A callback for warnings about the file.
+            note: A callback for a message that quotes a line which does not match.
             modified_ms: The file's modification time, which supplies the year if timestamps have none.
-            reports_unmatched: Whether to warn of lines that do not match, and quote one.
         """
         self._split = split
         self._pattern = pattern
         self._log = log
         self._options = options
-        self._warn = warn
-        self._reports_unmatched = reports_unmatched
-        self._warned = {missing_problem(_NO_VALUE)}
+        self._note = note
         self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
 
     def __call__(
@@ -115,11 +109,11 @@ class PatternRecords:
         line, rest = _searched_part(self._pattern, value)
         found = self._pattern.search(line)
         if found is None:
-            if (line or rest) and self._reports_unmatched:
+            if (line or rest) and self._note is not None:
                 message = (
                     f"has lines that do not match the pattern and were copied unchanged, such as {line!r:.80}"
                 )
-                self._warn_once("unmatched", message)
+                self._note(message)
             return None
         nulls = self._options.null_values or ()
         row = {
@@ -137,11 +131,6 @@ class PatternRecords:
         stored = {"message": "string", **self._log.get("group_types", {})}
         columns = {name: Column.parse(stored.get(name, "")) for name in self._pattern.groupindex}
         cells = [[row[name] or "" for row in rows] for name in columns]
-        types = inference_for(columns, ",", self._options, self._warn_once).row_types(cells)
+        types = inference_for(columns, ",", self._options).row_types(cells)
         self._log["group_types"] = {name: column.stored for name, column in columns.items()}
         return types
-
-    def _warn_once(self, key: str, message: str) -> None:
-        if key not in self._warned:
-            self._warned.add(key)
-            self._warn(message)

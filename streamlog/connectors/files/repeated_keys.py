@@ -1,276 +1,177 @@
-"""Notice when a file corrects the rows of an earlier file, in a topic that is not known to be a table.
+"""Decide what it means when the files of a keyed import repeat a key.
 
-The topic's description then says that its keys identify rows, so that queries and exports warn if they include the
-earlier versions. The import itself warns only if the new file lacks some rows, which may have been deleted.
-A topic that is declared without `table=True` reads every version as a row, so there the import always warns.
-If keys repeat within one file, they identify something else than a row, such as a customer.
+| A key repeats | The rows are |
+|---|---|
+| within one file | events, such as the orders of a customer. All are kept, and the import makes no table |
+| in a later file, with `append` or in a declared table | corrections. A file with an earlier date replaces no newer row |
+| in a later file otherwise | of unknown meaning, so the file is not read |
+
+`Description.key_use` stores what the files have shown. A topic that has records but no such entry is not made a
+table, because its queries have counted every row.
 """
 
 from __future__ import annotations
 
 import os
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice
-from typing import Final
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import declaration_of
-from streamlog.connectors.files.file_reports import warn_of_new_export
-from streamlog.connectors.files.imported_keys import ImportedFile, ImportedKeys
+from streamlog.client.services.derived_topics import readable_config
+from streamlog.connectors.files.imported_keys import ImportedKeys
 from streamlog.connectors.running.destination import Destination
-from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.errors import SerializationError
-from streamlog.errors.wording import plural
+from streamlog.errors import ConnectorError, SerializationError, StreamlogError
 from streamlog.files.dated_names import DatedName
 from streamlog.record import Record
-from streamlog.values.descriptions import EVENTS, Description
+from streamlog.values.descriptions import EVENTS, REPEATED, TABLE, UNIQUE, Description
 
-KEYS_MAX: Final = 1_000_000
-"""The number of keys, and of a topic's newest records, among which a repetition is noticed. A late file has no limit."""
-SEARCHES_MAX: Final = 4
-"""The number of batches for which the topic is searched. A run with more of them loads all those keys instead."""
-
-_Version = tuple[bytes | None, int]
-"""A file's path, and the number of times that this run has read it from its start."""
+AllRecords = Callable[[], Iterable[Record]]
+"""A function that reads a whole file again."""
 
 
 class RepeatedKeys:
-    """The keys of one topic, until one repeats within a file."""
+    """The keys of one topic.
 
-    def __init__(self, destination: Destination, rows: Description) -> None:
+    Attributes:
+        rows: The description of the source's records.
+    """
+
+    def __init__(self, destination: Destination, rows: Description, is_append: bool) -> None:
         self._destination = destination
-        self._rows = rows
         self._cluster = destination.cluster
         self._topic = destination.topic
-        self._versions: dict[bytes | None, _Version] = {}
-        """The current version of each file."""
-        self._files: dict[bytes | None, _Version] = {}
-        """The file from which each key came last. Those of earlier runs are added when a key leads to them."""
-        self._corrected: dict[_Version, bytes | None] = {}
-        """The files whose keys were repeated since the last report, each with the path of the later file."""
-        self._overwrites: set[tuple[bytes | None, bytes | None]] = set()
-        """The paths of each two files of which the second has repeated a key of the first, in this batch."""
-        self._are_unique: bool | None = None
-        self._is_complete = True
-        """Whether the history has all records of earlier runs."""
-        self._searches_left = SEARCHES_MAX
-        self._last_dates: dict[str, tuple[str, ...]] = {}
-        """The latest date in each series of paths."""
-        self._late: set[_Version] = set()
-        """The files that are known to replace newer rows."""
+        self._is_append = is_append
+        is_new = not (rows.kind or rows.key_use) and not any(self._cluster.topic(self._topic).read())
+        self.rows = replace(rows, key_use=UNIQUE) if is_new else rows
+        self._keys: ImportedKeys | None = None
+        self._files: dict[bytes, tuple[int, bool]] = {}
+        """For each path, the number of its current version, and whether an earlier run has read some of that."""
+        self._unique_path: bytes | None = None
+        """The path of the file that is being read, if all of it is known to have unique keys."""
+
+    @cached_property
+    def _declared_kind(self) -> str | None:
+        """`TABLE` or `EVENTS`, if a declaration, compaction, an import with `replace` or SQL states that."""
+        declared = declaration_of(self._cluster, self._topic)
+        if declared is not None and declared.kind:
+            return declared.kind
+        is_compacted = "compact" in readable_config(self._cluster, self._topic).get("cleanup.policy", "")
+        if is_compacted or (self.rows.kind and not self.rows.key_use):
+            return TABLE
+        with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
+            for kind, statement in ((TABLE, "SHOW TABLES"), (EVENTS, "SHOW STREAMS")):
+                if any(row["topic"] == self._topic for row in self._cluster.sql(statement)):
+                    return kind
+        return None
 
     @property
-    def knows_rows(self) -> bool:
-        """Whether the keys show if a file has new rows or replaces earlier ones."""
-        return bool(self._are_unique) and self._is_complete and len(self._files) < KEYS_MAX
+    def is_table(self) -> bool:
+        """Whether each key has one current row."""
+        return (self._declared_kind or self.rows.kind) == TABLE
 
-    def start_file(self, path: str) -> None:
-        """Note that a file is read from its start."""
-        name = os.fsencode(path)
-        self._versions[name] = name, self._versions.get(name, (name, 0))[1] + 1
+    def close(self) -> None:
+        """Delete the temporary copy of the keys."""
+        if self._keys is not None:
+            self._keys.database.close()
+        self._keys, self._files = None, {}
 
-    def note_paths(self, paths: Iterable[str]) -> None:
-        """Note files that the topic has received, so that a file with an earlier date is known to be late."""
-        for name in map(DatedName.of, paths):
-            self._last_dates[name.series] = max(name.dates, self._last_dates.get(name.series, ()))
+    def start_reading(self, path: str, is_new: bool) -> None:
+        """Prepare for the next records of a file. It `is_new` if it is read from its start."""
+        self._unique_path = None
+        if is_new:
+            self._files[os.fsencode(path)] = -1, False
 
-    def check(self, records: list[Record]) -> None:
-        """Inspect records before they are written."""
-        if self._are_unique is False:
-            return
-        by_path: dict[bytes | None, list[bytes | None]] = {}
-        for record in self._as_stored(records):
-            if record.key is not None:
-                by_path.setdefault(file_of(record), []).append(record.key)
-        self._are_unique = all(len(set(keys)) == len(keys) for keys in by_path.values())
-        if self._are_unique:
-            self._recall(by_path)
-            self._are_unique = all(self._add(path, keys) for path, keys in by_path.items())
-        if self._are_unique:
-            self._check_dates(by_path)
-        if self._are_unique and self._overwrites:
-            self._are_unique = self._were_unique
-        if self._are_unique and self._overwrites:
-            self._destination.describe(self._topic, replace(self._rows, has_row_keys=True))
-            self._report_late_files()
+    def keeps_rows(self, path: str, all_records: AllRecords) -> bool:
+        """Return whether the new version of a file has a row for each key that came from its path."""
+        return set(self._stored_keys(all_records())).issuperset(self._imported().keys_from(os.fsencode(path)))
 
-    @cached_property
-    def _history(self) -> ImportedKeys:
-        """The newest records of earlier runs."""
-        history = ImportedKeys(self._cluster, self._topic)
-        self._is_complete = len(history) <= KEYS_MAX
-        history.keep_newest(KEYS_MAX)
-        return history
+    def checked(
+        self, path: str, records: list[Record], is_late: bool, all_records: AllRecords
+    ) -> list[Record]:
+        """Return the next records of a file, without those for which a later file has newer rows.
 
-    @cached_property
-    def _were_unique(self) -> bool:
-        """Whether the keys of earlier runs seem to identify rows."""
-        return self._rows.has_row_keys or not any(file.repeats_key for file in self._history.files(KEYS_MAX))
-
-    def _recall(self, by_path: Mapping[bytes | None, list[bytes | None]]) -> None:
-        """Add the current rows of the earlier runs' files that have any of these keys to `_files`."""
-        if not len(self._history) or self._searches_left < 0:
-            return
-        wanted: dict[bytes | None, str] = {}
-        for path, keys in by_path.items():
-            series = _series(path)
-            known = {self._files[key][0] for key in keys if key in self._files}
-            if series not in map(_series, known):
-                wanted.update((key, series) for key in keys if key not in self._files)
-        if not wanted:
-            return
-        self._searches_left -= 1
-        if self._searches_left < 0:
-            for file in self._history.files(KEYS_MAX):
-                self._load(file.path, file.keys)
-        elif self._history.has_any(wanted):
-            self._load_current_rows(self._find(wanted))
-
-    def _find(self, wanted: dict[bytes | None, str]) -> dict[int, ImportedFile]:
-        """Return the last file of each key, by its index in the history. `wanted` has the series of each key.
-
-        A file that continues a series is compared only with the last one that shares keys with it. Otherwise each
-        new key would take a search through all files.
+        Raises:
+            ConnectorError: The records repeat a key of another file, and nothing says what that means.
         """
-        found: dict[int, ImportedFile] = {}
-        oldest_ms = 0
-        for index, file in enumerate(self._history.files(KEYS_MAX)):
-            if (
-                not wanted and file.newest_ms < oldest_ms
-            ):  # until then, other partitions have parts of those files
-                break
-            shared = file.keys.intersection(wanted)
-            if shared:
-                oldest_ms = min(oldest_ms, file.oldest_ms) if found else file.oldest_ms
-                series = _series(file.path)
-                is_continued = any(wanted[key] == series for key in shared)
-                wanted = {
-                    key: own
-                    for key, own in wanted.items()
-                    if key not in shared and not (is_continued and own == series)
-                }
-            if shared or any(file.path == other.path for other in found.values()):
-                found[index] = file
-        return found
+        if self.rows.key_use == REPEATED and not (is_late and self.is_table):
+            self.close()
+            return records
+        name = os.fsencode(path)
+        imported = self._imported()
+        file, is_resumed = self._files.get(name, (-1, True))
+        file = imported.new_file(name) if file < 0 else file
+        self._files[name] = file, is_resumed
+        stored_keys = self._stored_keys(records)
+        keys = [key for key in stored_keys if key is not None]
+        may_repeat = self._is_append or self.rows.kind
+        found = imported.find(file, keys) if is_late or is_resumed or not may_repeat else []
+        dated = DatedName.of(path)
+        later = {
+            other
+            for other in {other for _, other in found}
+            if dated.precedes(DatedName.of(os.fsdecode(other or b"")))
+        }
+        outdated = {key for key, other in found if other in later}
+        with imported.database:
+            is_unique = imported.add(file, keys) and all(record.key is not None for record in records)
+            if is_unique and (outdated or (found and (is_resumed or not may_repeat))):
+                is_unique = self._is_unique(name, all_records)
+            if not is_unique and (self.rows.key_use or not self.rows.kind):
+                self._describe(key_use=REPEATED, kind=None, has_row_keys=False)
+            elif (
+                self._is_append
+                and self.rows.key_use == UNIQUE
+                and not (self.rows.kind or self._declared_kind == EVENTS)
+            ):
+                self._describe(kind=TABLE)
+            elif (outdated or (found and not may_repeat)) and not (self._declared_kind or self.rows.kind):
+                raise self._error(*found[0])
+        if outdated and self.is_table:
+            return [record for record, key in zip(records, stored_keys, strict=True) if key not in outdated]
+        return records
 
-    def _load_current_rows(self, found: dict[int, ImportedFile]) -> None:
-        """Add the keys of some files of the history to `_files`, unless a later file has them too."""
-        keys = set[bytes | None]().union(*(file.keys for file in found.values()))
-        for index, file in enumerate(islice(self._history.files(KEYS_MAX), max(found, default=-1) + 1)):
-            if index in found:
-                self._load(file.path, keys & file.keys)
-            keys -= file.keys
+    def _imported(self) -> ImportedKeys:
+        self._keys = self._keys or ImportedKeys(self._cluster, self._topic)
+        return self._keys
 
-    def _load(self, path: bytes | None, keys: set[bytes | None]) -> None:
-        # Stored records do not show which version of a file they came from.
-        self._files.update(dict.fromkeys(keys.difference(self._files), (path, 0)))
+    def _is_unique(self, path: bytes, all_records: AllRecords) -> bool:
+        """Return whether no key repeats within this file, nor within those that filled a topic without `key_use`."""
+        if self._imported().has_repeats and not (self.rows.key_use or self.rows.has_row_keys):
+            return False
+        if self._unique_path != path:
+            keys = [record.key for record in all_records() if record.key is not None]
+            self._unique_path = path if len(set(keys)) == len(keys) else None
+        return self._unique_path == path
 
-    def _check_dates(self, by_path: Mapping[bytes | None, list[bytes | None]]) -> None:
-        """Find the newer rows that a batch's late files replace, if `_files` may lack them."""
-        wanted: dict[bytes | None, bytes | None] = {}
-        for path, keys in by_path.items():
-            name = _dated_name(path)
-            if name.dates < self._last_dates.get(name.series, ()) and self._versions[path] not in self._late:
-                wanted.update((key, path) for key in keys if key not in wanted)
-            self.note_paths([os.fsdecode(path or b"")])
-        has_loaded_history = self._searches_left < 0 or not len(self._history)
-        if wanted and not (has_loaded_history and self.knows_rows):
-            self._find_newer_rows(wanted)
+    def _describe(self, **changes: object) -> None:
+        self.rows = replace(self.rows, **changes)
+        self._destination.describe(self._topic, self.rows)
 
-    def _find_newer_rows(self, wanted: dict[bytes | None, bytes | None]) -> None:
-        """Search the whole topic for rows that came from files with later dates. `wanted` has each key's late file."""
-        imported = ImportedKeys(self._cluster, self._topic)
-        if not imported.has_any(wanted):
-            return
-        for file in imported.files(KEYS_MAX):
-            paths = {wanted.pop(key) for key in wanted.keys() & file.keys}
-            for path in paths:
-                if _dated_name(path).precedes(_dated_name(file.path)):
-                    self._overwrites.add((file.path, path))
-                    self._late.add(self._versions[path])
-                    wanted = {key: own for key, own in wanted.items() if own != path}
-            if not wanted:
-                return
-
-    def _report_late_files(self) -> None:
-        """Warn if a file has replaced rows of one that has a later date."""
-        pairs = sorted(
-            (os.fsdecode(first or b""), os.fsdecode(second or b"")) for first, second in self._overwrites
+    def _error(self, key: bytes, other: bytes | None) -> ConnectorError:
+        corrects = "add --append (append=True)"
+        if not self.rows.key_use:
+            corrects = "declare the topic with CREATE TABLE and a PRIMARY KEY"
+        return ConnectorError(
+            f"has the key {key.decode(errors='replace')!r:.80}, which topic {self._topic!r} already has from "
+            f"{os.fsdecode(other or b'another writer')}. If later files correct rows, {corrects}. If the files are "
+            "the whole table, use --replace (replace=True). If each row is an event, declare the topic with "
+            "CREATE STREAM"
         )
-        self._overwrites.clear()
-        for overwritten, path in pairs:
-            if not DatedName.of(path).precedes(DatedName.of(overwritten)):
-                continue
-            declared = declaration_of(self._cluster, self._topic)
-            if declared is None or declared.kind != EVENTS:
-                pitfalls.warn(
-                    "import-repeats-key",
-                    f"{path} arrived late in topic {self._topic!r}",
-                    f"its rows replace newer ones from {overwritten}",
-                    count=0,
-                    remedy="Import all files into a new topic in one run, which reads them by date. If the rows "
-                    "are events, declare that topic without table=True, and use --append (append=True)",
-                )
 
-    def _as_stored(self, records: list[Record]) -> Iterator[Record]:
-        """Yield the records with the keys that a declared topic stores for them."""
+    def _stored_keys(self, records: Iterable[Record]) -> list[bytes | None]:
+        """Return the keys that the topic stores for records, which a declaration may spell differently."""
         declared = self._destination.declared_rows(self._topic)
         if declared is None:
-            yield from records
-            return
+            return [record.key for record in records]
+        keys = []
         for record in records:
-            with suppress(SerializationError):  # the row will be rejected
-                yield declared.convert(Record(key=record.key, headers=record.headers), has_cells=False)
-
-    def _add(self, path: bytes | None, keys: list[bytes | None]) -> bool:
-        """Note the next keys of a file. Return False if the file already had one of them."""
-        version = self._versions.setdefault(path, (path, 0))
-        for key in keys:
-            earlier = self._files.get(key)
-            if earlier == version:
-                return False
-            if earlier is not None:
-                self._corrected[earlier] = path
-                self._overwrites.add((earlier[0], path))
-            if earlier is not None or len(self._files) < KEYS_MAX:
-                self._files[key] = version
-        return True
-
-    def report(self) -> None:
-        """Warn of the rows of a corrected file that remain current. Call this once the files are read."""
-        corrected, self._corrected = self._corrected, {}
-        if not (corrected and self._are_unique):
-            return
-        remaining = Counter(self._files.values())
-        declared = declaration_of(self._cluster, self._topic)
-        for earlier, path in corrected.items():
-            name = os.fsdecode(path or b"")
-            rows = plural(remaining[earlier], "row")
-            if declared is not None and declared.kind == EVENTS:
-                message = (
-                    f"{name} repeats keys that were imported before, and the topic keeps both rows of each"
+            try:
+                keys.append(
+                    declared.convert(Record(key=record.key, headers=record.headers), has_cells=False).key
                 )
-                remedy = (
-                    "If the file corrects rows, import it into a new topic that is declared with table=True. "
-                    "If it has only new rows, add --append (append=True)"
-                )
-                pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0, remedy=remedy)
-            elif remaining[earlier] and earlier[0] == path:
-                effect = f"the topic keeps {rows} that the file no longer has"
-                warn_of_new_export(name, effect, has_key=True, has_row_keys=True)
-            elif remaining[earlier] and not self._destination.has_known_kind(self._topic):
-                message = f"{name} repeats keys of an earlier file, and lacks {rows} of it; the topic keeps them all"
-                pitfalls.warn("import-repeats-key", f"topic {self._topic!r}", message, count=0)
-
-
-def _dated_name(path: bytes | None) -> DatedName:
-    return DatedName.of(os.fsdecode(path or b""))
-
-
-def _series(path: bytes | None) -> str:
-    return _dated_name(path).series
+            except SerializationError:  # the row will be rejected
+                keys.append(None)
+        return keys

@@ -23,7 +23,6 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from streamlog import pitfalls
 from streamlog.connectors.files.file_identity import Log, Logs, holds
 from streamlog.connectors.files.file_listing import (
     INODES,
@@ -40,6 +39,7 @@ from streamlog.connectors.files.file_names import (
     stem_of,
     stems_in,
 )
+from streamlog.connectors.files.file_reports import note
 from streamlog.connectors.files.linked_logs import follow_links
 from streamlog.errors import StreamlogError
 
@@ -76,6 +76,8 @@ class RotatedFiles:
     """The search for one source. It lists a directory again only if that has changed."""
 
     def __init__(self) -> None:
+        self._doubtful: set[str] = set()
+        """The files that were reported because it is unclear to which log they belong."""
         self._areas: dict[str, _Area] = {}
         self._directories: dict[str, _Directory] = {}
         self._previous: dict[str, _Directory] = {}
@@ -233,14 +235,9 @@ class RotatedFiles:
                 continue
             if not has_rival and base in names_before_rotation(other):
                 yield file
-            else:
-                pitfalls.warn(
-                    "file-not-read",
-                    f"{path} may be a rotated file of {name}",
-                    "it is not read",
-                    count=0,
-                    remedy="Add it to the paths to read it",
-                )
+            elif path not in self._doubtful:
+                self._doubtful.add(path)
+                note(f"{path} may be a rotated file of {name}; to read it, add it to the paths")
 
     def _area(self, top: str) -> _Area:
         if top not in self._areas:

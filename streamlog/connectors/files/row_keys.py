@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.connectors.files.file_reports import warn_of_content
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import types_of
 from streamlog.files.json_numbers import LOSSLESS
@@ -21,9 +20,7 @@ from streamlog.values.keys import written_key
 from streamlog.values.numbers import trimmed
 
 
-def with_keys(
-    records: list[Record], columns: Sequence[str], path: str, is_first: bool = True
-) -> list[Record]:
+def with_keys(records: list[Record], columns: Sequence[str], is_first: bool = True) -> list[Record]:
     """Return records with keys from `columns`. A row that has no value in one of them is left as it is.
 
     Raises:
@@ -40,10 +37,7 @@ def with_keys(
     for field in fields.values():
         if is_first and names and field not in names:
             raise UnsupportedOperationError(f"has no key column {field!r}; it has {', '.join(names):.200}")
-    records = [_with_key(record, row, fields) for record, row in zip(records, rows, strict=True)]
-    if any(record.key is None for record in records):
-        warn_of_content(path, f"has rows without a value for {', '.join(columns)}, which got no key")
-    return records
+    return [_with_key(record, row, fields) for record, row in zip(records, rows, strict=True)]
 
 
 def _row(record: Record) -> dict[str, Any]:

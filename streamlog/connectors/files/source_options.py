@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from streamlog.connectors.files.file_names import has_data_extension, is_log_path
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
+from streamlog.files import extends_ascii
 from streamlog.files.csv_options import CsvOptions
 from streamlog.record import Headers
 
@@ -22,7 +23,7 @@ class FileOptions(NamedTuple):
     envelopes: bool
     items: str | None
     key: tuple[str, ...]
-    strip_cr: bool
+    strip_cr: bool | None
     excluded: ExcludedColumns
     append: bool
     line_time: bool
@@ -47,8 +48,13 @@ class FileOptions(NamedTuple):
         return not (self.holds_table(path) and self.holds_data(path))
 
     @property
+    def wide_encoding(self) -> str | None:
+        """The encoding, if a file must be converted from it before its lines can be found."""
+        encoding = self.csv.encoding
+        return None if encoding is None or extends_ascii(encoding) else encoding
+
+    @property
     def parsing(self) -> str:
         """A description of the options that decide what a record is."""
         given = {"format": self.format, "items": self.items, "key": ",".join(self.key)}
-        given["exclude"] = ",".join(sorted(self.excluded.names))
         return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"

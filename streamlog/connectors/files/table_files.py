@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from hashlib import blake2b
 from itertools import count
 from tempfile import TemporaryFile
@@ -20,12 +20,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, description_of
 from streamlog.client.services.internals import runtime_of
 from streamlog.connectors.files.failed_exports import check_first_rows, check_header, check_items, columns_of
-from streamlog.connectors.files.file_content import open_listed
+from streamlog.connectors.files.file_content import chunks_of
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing
 from streamlog.connectors.files.file_reader import Segment
@@ -40,7 +39,6 @@ from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, column_types
 from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_reader import BATCH_BYTES, CsvReader
-from streamlog.files.documents import is_json
 from streamlog.record import Record
 from streamlog.values.described_values import readable
 from streamlog.values.descriptions import EVENTS
@@ -54,13 +52,16 @@ class TableFiles(FileSource):
     """A source that reads its files completely whenever they change, and emits the differences."""
 
     has_own_schedule = True
-    _needs_whole_documents = True
     needs_conversion = False
     """The rows are converted before they are compared with those of the topic."""
 
     def attach(self, destination: Destination) -> None:
         self.destination = destination
-        self._check_declared_key(destination, "row numbers become its keys")
+        self._check_declared_key(destination)
+        self._read_limits(destination)
+
+    def _listing(self) -> Listing:
+        return Listing(self._paths, self._hidden, encoding=self._options.wide_encoding)
 
     def may_exceed(self, size: int) -> bool:
         return True
@@ -76,15 +77,15 @@ class TableFiles(FileSource):
         destination.open_table(destination.topic)
         position = {**(position or {}), "replaces": True}
         pause = runtime_of(destination.cluster).waiter()
-        listing = Listing(self._paths, self._hidden)
+        listing = self._listing()
         while not IS_STOPPING.get()():
             for records in self._changes(destination, listing):
                 yield records, position
-            while (latest := Listing(self._paths, self._hidden)).files == listing.files:
+            while (latest := self._listing()).files == listing.files:
                 yield [], position
             while latest.files != listing.files and not IS_STOPPING.get()():  # an export is being written
                 pause.wait(QUIET_MS)
-                listing, latest = latest, Listing(self._paths, self._hidden)
+                listing, latest = latest, self._listing()
 
     def _changes(self, destination: Destination, listing: Listing) -> Iterator[list[Record]]:
         """Yield the differences. Deletions come first, because a new row may reuse a unique value."""
@@ -92,17 +93,16 @@ class TableFiles(FileSource):
         for path, reason in listing.unreadable.items():
             self._reports.skip_file(path, f"{path}: {reason}")
         if listing.unmatched or listing.unreadable or not listing.files:
-            subject = f"{', '.join(listing.unmatched or self._paths)} cannot be read"
-            pitfalls.warn("file-not-read", subject, "the topic keeps its rows", count=0)
+            for path in listing.unmatched or ([] if listing.unreadable else self._paths):
+                self._reports.skip_file(path, f"{path}: it matches no file, so no rows were replaced")
             return
         (earlier, columns) = self._topic_rows(destination)
         numbers = count(1)
-        skipped = self.skipped
+        rejected = self._rejected
         self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
         self._start_from(self._shared_states(destination, listing))
         self._compare_columns_with(None)
-        self._new_paths.clear()
         misfits: list[Refusal] = []
         keys: set[bytes] = set()
         with TemporaryFile() as spool:
@@ -119,7 +119,7 @@ class TableFiles(FileSource):
                     self._skip(file, error)
                     self._reports.flush()
                     return
-            if Listing(self._paths, self._hidden).files != listing.files:
+            if self._listing().files != listing.files:
                 return
             destination.describe(destination.topic, described_files(self._options.key, is_table=True))
             if destination.misfits is not None:
@@ -129,8 +129,8 @@ class TableFiles(FileSource):
             # A rejected row keeps its earlier version.
             rejected_keys = [Record(key=row.key) for row, _ in misfits]
             keys.update(row.key for row in self._converted(destination, rejected_keys, []))
-            # The key of a skipped line is unknown, so any missing row may still be in the files.
-            deleted = [key for key in earlier if key not in keys] if self.skipped == skipped else []
+            # The key of a rejected line is unknown, so any missing row may still be in the files.
+            deleted = [key for key in earlier if key not in keys] if self._rejected == rejected else []
             if has_updates or deleted:
                 _check_kind(destination)
             for start in range(0, len(deleted), TOMBSTONES_MAX):
@@ -151,8 +151,11 @@ class TableFiles(FileSource):
         options = self._options.csv._replace(states=states)
         for file in sorted(listing.files, key=lambda file: file.path):
             # Problems are reported when the file is read in full.
-            with suppress(OSError, StreamlogError, ValueError), open_listed(file) as content:
-                head = content.read(BATCH_BYTES)
+            with (
+                suppress(OSError, StreamlogError, ValueError),
+                closing(chunks_of(file, options.encoding)) as chunks,
+            ):
+                head = next(chunks, b"")
                 is_whole = len(head) < BATCH_BYTES
                 batch = CsvReader({}, options, lambda message: None).read(head, is_whole, is_whole)
                 for header in filter(None, set(batch.types)):
@@ -215,12 +218,10 @@ class TableFiles(FileSource):
         self._logs = Logs({})  # so that the file is neither resumed nor taken for a copy
         is_empty = True
         has_rows = False
-        skipped = self.skipped
+        rejected = self._rejected
         for segment in self._read(file):
             is_empty = is_empty and isinstance(segment, Segment) and not segment.content.strip()
             rows = segment.records
-            if self._options.format == "json" and not all(is_json(row.value or b"") for row in rows):
-                raise ValueError("has incomplete or invalid JSON, so no rows were replaced")
             if rows and not has_rows:
                 check_first_rows(rows, self._options, columns)
                 has_rows = True
@@ -231,7 +232,7 @@ class TableFiles(FileSource):
             for keyless in (row for row in rows if row.key is None):
                 raise ValueError(f"{segment.origin(keyless)}: a row has no key, so no rows were replaced")
             yield rows
-        if self.skipped > skipped and not self._options.key:  # the later rows would get other numbers
+        if self._rejected > rejected and not self._options.key:  # the later rows would get other numbers
             raise ValueError("has a line that cannot be read, so no rows were replaced")
         for log in self._logs.by_number.values():
             if not has_rows and "layout" in log.parser:
@@ -241,16 +242,13 @@ class TableFiles(FileSource):
 
 
 def _check_kind(destination: Destination) -> None:
-    """Warn if the topic is declared to hold events, so that an update or a delete replaces nothing."""
+    """Raise if the topic is declared to hold events, so that an update or a delete replaces nothing."""
     if any(
         declaration.kind == EVENTS for declaration in declarations_of(destination.cluster, destination.topic)
     ):
-        message = (
-            "it is declared without table=True, so queries also read the rows that the files have replaced"
-        )
-        remedy = "Import them into a new topic that is declared with table=True"
-        pitfalls.warn(
-            "import-keeps-old-rows", f"topic {destination.topic!r}", message, count=0, remedy=remedy
+        raise ConnectorError(
+            f"topic {destination.topic!r} is declared without table=True, so its rows cannot be replaced; import the "
+            "files into a new topic that is declared with table=True"
         )
 
 

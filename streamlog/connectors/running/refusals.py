@@ -94,11 +94,6 @@ class Refusals:
         """Whether records pass through unchanged because there is no predicate or transform."""
         return self._options.predicate is None and self._options.transform is None
 
-    @property
-    def has_policy(self) -> bool:
-        """Whether the user has chosen what happens to rejected records."""
-        return self._letters is not None or self._options.errors_tolerance is not None
-
     def changed(self, records: list[Record], refused: list[Refusal]) -> Iterator[tuple[Record, Record]]:
         """Apply the predicate and transform, and yield `(result, original)` pairs.
 

@@ -17,17 +17,14 @@ class Deletions(list[Record]):
     """A batch of tombstones whose keys were read from the topic, and so must not be converted again."""
 
 
-class ReportsOversized(Protocol):
-    """A source that can locate its records in the input, and that skips oversized ones by default."""
+class LocatesRecords(Protocol):
+    """A source that can locate its records in the input."""
 
     def may_exceed(self, size: int) -> bool:
         """Return whether a value in the current batch may be larger than `size` bytes."""
 
     def origin(self, record: Record) -> str:
         """Return the location of a record of the current batch, such as a file name and line number."""
-
-    def report_skipped(self, origin: str, reason: str) -> None:
-        """Report that the record at `origin` is not copied."""
 
 
 class Source:
@@ -47,8 +44,8 @@ class Source:
     """Whether the connector converts the rows for a declared topic. Otherwise the source is responsible."""
     has_cells = False
     """Whether the fields of the rows are text, as in a CSV file."""
-    reporter: ReportsOversized | None = None
-    """The object that reports oversized records, if they are skipped by default."""
+    reporter: LocatesRecords | None = None
+    """The object that names the origin of a rejected record, if that is known."""
     destination: Destination | None = None
     """The connector's topics. It is None if the source is called by a user's function."""
 
@@ -84,7 +81,6 @@ class CustomSource(Source):
     def __init__(self, source: Any) -> None:
         self._function = source
         vars(self).update({name: getattr(source, name) for name in self._MEMBERS if hasattr(source, name)})
-        self.reporter = source if hasattr(source, "report_skipped") else None
 
     @property
     def is_provisional(self) -> bool:  # type: ignore[override]

@@ -108,7 +108,7 @@ class SourceConnector(Connector):
                 if count is None:
                     parts.remove(part)
                 else:
-                    self.records += count - part.skipped
+                    self.records += count
                     if not source.is_provisional:
                         self.succeed(0)
                     has_records = has_records or count > 0

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 PREFIX: Final = "connect-"
 """The prefix of transactional IDs. A new connector fences any earlier one with the same name."""
 REQUEST_BYTES_MIN: Final = 1 << 20
-REQUEST_BYTES_MAX: Final = 1 << 24
-"""The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
+REQUEST_BYTES_MAX: Final = (1 << 24) + (1 << 16)
+"""The range within which the producer of a file source adopts the topic's size limit: up to 16 MiB and headers."""
 IMPORT_OPTIONS: Final = {"compression_level": 1, "batch_size": 500_000, "linger_ms": 1_000}
 """The producer's options for a topic as an import creates it. Each commit sends its batches immediately."""
 
@@ -53,8 +53,6 @@ class SourcePart:
         is_transformed: bool = False,
     ) -> None:
         """Fence the previous producer. Call `start` before `write`."""
-        self.skipped = 0
-        """The number of records in the latest batch that were reported to the source as skipped."""
         self._cluster = cluster
         self._name = name
         formats = None if isinstance(source, Source) else formats_of(topic)  # built-in sources yield bytes
@@ -68,7 +66,10 @@ class SourcePart:
         self._batches: Iterator[Batch] | None = None
         self._originals: dict[int, Record] = {}
         """The source's record for each transformed record of the current batch, by `id`."""
-        is_import = self.source.topic_config == TABLE_TOPIC == dict(cluster.topic(topic).config_overrides)
+        own_config = self.source.topic_config or {}
+        is_import = TABLE_TOPIC.items() <= own_config.items() and dict(
+            cluster.topic(topic).config_overrides
+        ) in (own_config, TABLE_TOPIC)
         options: dict[str, Any] = {}
         if is_import:  # Only gzip is built into every Kafka client. The listener converts zstd for them.
             options = {**IMPORT_OPTIONS, "compression": "gzip" if is_remote(cluster) else "zstd"}
@@ -139,7 +140,6 @@ class SourcePart:
 
     def write(self, records: list[Record], position: Position | None) -> None:
         """Write records and store the position in one transaction."""
-        self.skipped = 0
         self._originals = {}
         refused: list[Refusal] = []
         is_deletion = isinstance(records, Deletions)
@@ -154,10 +154,10 @@ class SourcePart:
             refused = [(_as_letter(self._typed, record), error) for record, error in refused]
         elif self.source.needs_conversion and self.source.destination is not None and not is_deletion:
             records = self._converted(self.source.destination, records, refused)
-        elif (destination := self.source.destination) and destination.misfits:
-            refused, destination.misfits = refused + destination.misfits, []
         knows_origins = self._reporter is not None and self.source.needs_conversion
         self._refusals.check(refused, TRANSFORMATION, self._origin if knows_origins else None)
+        if (destination := self.source.destination) and destination.misfits:
+            refused, destination.misfits = refused + destination.misfits, []
         changes = self._positions.changes(position)
         if not (records or refused or changes):
             self._positions.stored(position)
@@ -172,8 +172,7 @@ class SourcePart:
             rejected += self._find_rejected(records)
             self._commit(_without(records, rejected), refused, rejected, changes)
         self._positions.stored(position)
-        self.skipped = 0 if self._refusals.has_policy else len(rejected)
-        self._refusals.count += len(refused) + len(rejected) - self.skipped
+        self._refusals.count += len(refused) + len(rejected)
 
     def _deletions(self, records: list[Record]) -> list[Record]:
         """Let the user's functions drop or rewrite tombstones, but keep the keys that they have already changed.
@@ -234,9 +233,6 @@ class SourcePart:
                 f"max.message.bytes sets the limit, up to {REQUEST_BYTES_MAX >> 20} MiB"
             )
             error = RecordTooLargeError(f"{origin}: {reason}", topic=self._topic)
-            if not self._refusals.has_policy:
-                self._reporter.report_skipped(origin, reason)
-                return record, error
         self._refusals.check([(record, error)], PRODUCE)
         return record, error
 
@@ -250,8 +246,7 @@ class SourcePart:
         with self._producer.transaction():
             self._send(records)
             self._refusals.keep(self._producer, refused, TRANSFORMATION)
-            if self._refusals.has_policy:  # otherwise the source has reported them
-                self._refusals.keep(self._producer, rejected, PRODUCE)
+            self._refusals.keep(self._producer, rejected, PRODUCE)
             if changes:
                 self._producer.send_many(TOPIC, list(changes.items()))
 

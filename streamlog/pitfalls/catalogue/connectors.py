@@ -12,34 +12,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "input-skipped",
-        "A source could not read a file, or a line is too large for its topic.",
-        "Repair the file, which is then read again. If a line is too large, raise `max.message.bytes`.",
-    ),
-    Pitfall(
-        "file-not-read",
-        "A path of the file source matches nothing, or a file that probably belongs to it is not read to its end.",
-        "Check the source's paths and the file.",
-    ),
-    Pitfall(
-        "file-misread",
-        "The file source had to guess how to read a file, or met lines that do not fit its format.",
-        "Check the records, and the source's options for this format.",
-        unit="read",
-    ),
-    Pitfall(
-        "file-is-copy",
-        "A file repeats content that the file source has read from another file, so that content is not read again.",
-        "If it is separate data, copy it with another connector.",
-    ),
-    Pitfall(
-        "file-copied-twice",
-        "Two connectors copy the same file to one topic, which receives its records twice.",
-        "Use one connector for these files, and keep its name when you change its paths.",
-    ),
-    Pitfall(
-        "file-options-changed",
-        "A file source has another `format`, `items` or `key` than before, but does not read copied data again.",
-        "To apply the options to all data, copy the files to a new topic, or first delete this topic and its copies.",
+        "The file source could not read a file to its end. A run that stops at the end then fails.",
+        "Once the cause is removed, the file is read from where it has stopped.",
     ),
     Pitfall(
         "log-not-parsed",
@@ -80,17 +54,5 @@ PITFALLS: tuple[Pitfall, ...] = (
         "log-times-are-local",
         "A query mixes log times that have no zone with times in UTC, such as `NOW()` or those of another log.",
         "Name the log's zone, as in `CONVERT_TZ(time, 'America/New_York', 'UTC')`.",
-    ),
-    Pitfall(
-        "import-lacks-key",
-        "Files are imported into a declared table without a key column.",
-        "Name the column with `--key` (`key=`).",
-    ),
-    Pitfall(
-        "import-repeats-key",
-        "The keys of imported files were unique until a later file repeated one, probably to correct its row.",
-        "If each file is the whole table, import the latest with `--replace`. Otherwise declare the topic in SQL: with "
-        "`CREATE TABLE` and a `PRIMARY KEY` for the latest rows, or with `CREATE STREAM` for all of them. If no row "
-        "was deleted, `--append` confirms that. With `declare_topic`, corrections need `table=True`.",
     ),
 )

@@ -6,14 +6,14 @@ import gzip
 import os
 import shutil
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
 
 import streamlog
 from streamlog import connectors
-from streamlog.errors import IllegalStateError
+from streamlog.errors import ConnectorError, IllegalStateError
 from tests.support import waiting
 
 pytest.importorskip("sqlalchemy")
@@ -141,14 +141,22 @@ def test_sqlite_path_may_be_spelled_differently(copy):
 
 
 @pytest.mark.parametrize("options", [{}, {"predicate": bool}])
-def test_named_connectors_stay_independent(caplog, options):
+def test_second_named_connector_stops_unless_it_filters(options):
+    def copy(name, topic):
+        with connectors.Worker(cluster) as worker:
+            worker.source(name, connectors.files("sales/"), to=topic, **options)
+            worker.run(stop_at_end=True)
+            assert worker.copied == 5
+
     with streamlog.open(":memory:") as cluster:
-        for name in ("first", "second"):
-            with connectors.Worker(cluster) as worker:
-                worker.source(name, connectors.files("sales/"), to="t", **options)
-                worker.run(stop_at_end=True)
-                assert worker.copied == 5
-    assert ("'first' has already copied sales/" in caplog.text) == (not options)
+        copy("first", "t")
+        with (
+            nullcontext()
+            if options
+            else pytest.raises(ConnectorError, match="'first' has already copied sales/")
+        ):
+            copy("second", "t")
+        copy("second", "other")
 
 
 def test_copytruncate_around_the_only_poll(cli, copy):

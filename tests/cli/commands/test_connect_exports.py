@@ -85,7 +85,7 @@ def test_rows_without_keys_are_not_mixed_with_replaced_ones(cli, load):
 
 
 @pytest.mark.parametrize(
-    ("name", "warning"), [("a.csv", "import-keeps-old-rows"), ("b.csv", "import-repeats-key")]
+    ("name", "warning"), [("a.csv", "has replaced a file"), ("b.csv", "has the key '1'")]
 )
 def test_corrected_row_gets_advice_that_works(cli, load, name, warning):
     load("a.csv", "id,n\n1,5\n2,6\n", "--key", "id")
@@ -115,7 +115,7 @@ def test_null_strings_apply_to_text_columns(cli, load):
     assert query(cli, "SELECT SUM(id), COUNT(n) FROM t") == ["4,2"]
 
 
-@pytest.mark.parametrize(("flags", "lines"), [((), b"a\r\nb\r\n"), (("--strip-cr",), b"a\nb\n")])
+@pytest.mark.parametrize(("flags", "lines"), [(("--no-strip-cr",), b"a\r\nb\r\n"), ((), b"a\nb\n")])
 def test_windows_lines_need_no_warning(cli, flags, lines):
     Path("app.log").write_bytes(b"a\r\nb\r\n")
     assert not cli("connect", "./app.log", "t", *flags).err
@@ -142,8 +142,8 @@ def test_formulas_can_be_exported_unchanged(load):
 
 
 def test_quiet_shows_named_warnings(load):
-    done = load("a.csv", "id,n\n1,5\n2", "--quiet")
-    assert not done.text and done.err.strip().endswith("[file-not-read]")
+    done = load("a.csv", "id,n\n1,5\n2\n", "--quiet")
+    assert not done.text and "[input-skipped]" in done.err
 
 
 def test_keys_are_not_added_to_a_file_that_has_no_column_for_them(load):

@@ -51,7 +51,7 @@ def test_table_finds_rows_by_their_key_column(cli, key, columns, where):
     Path("b.csv").write_text("id,code,day,name\n1000,007,2024-03-31,new\n")
     cli("topics", "create", "t", "--partitions", "3")
     for path in ("./a.csv", "./b.csv"):
-        assert cli("connect", path, "t", "--format", "csv", "--key", key).code == 0
+        assert cli("connect", path, "t", "--format", "csv", "--key", key, "--append").code == 0
     assert cli("sql", f"CREATE TABLE p ({columns}, name STRING) WITH (kafka_topic='t')").code == 0
     assert cli("sql", f"SELECT name FROM p WHERE {where}", "--json").json == [{"name": "new"}]
     assert len(cli("sql", "SELECT name FROM p", "--json").json) == 2
@@ -64,7 +64,7 @@ def test_wrong_key_column_can_be_corrected(cli, store):
     assert wrong.code == 1 and "no key column 'no'; it has id, name" in wrong.err
     assert "got no key" in cli("connect", "./a.csv", "t", "--format", "csv", "--key", "id").err
     cli("connect", "./a.csv", "lines")
-    assert "format=csv applies only to new data" in cli("connect", "./a.csv", "lines", "--format", "csv").err
+    assert "are now format=csv" in cli("connect", "./a.csv", "lines", "--format", "csv").err
     with streamlog.open(store) as cluster:
         assert [record.key for record in cluster.topic("t")[0].read()] == [b"1", None]
         assert (

@@ -20,7 +20,7 @@ def records(cli: Any, topic: str) -> list[tuple[str, str | None]]:
 @pytest.mark.parametrize(
     ("flags", "types"),
     [
-        ((), '{"id":"integer","price":"double:,","?day":"undecided:date"}'),
+        (("--date-order", "mdy"), '{"id":"integer","price":"double:,","day":"date:mdy"}'),
         (
             ("--date-order", "dmy", "--types", "price=decimal:,,id=string"),
             '{"price":"decimal:,","day":"date:dmy"}',
@@ -35,10 +35,10 @@ def test_produce_and_connect_read_csv_alike(
         'May\r\nid;price;day;city\r\n1;1.200,5;01/02/2024;"Bad\nEms"\r\n2;3;;Köln'.encode("utf-16")
     )
     os.utime(path, (0, 0))
+    flags = (*flags, "--encoding", "utf-16")
     produced = cli("produce", "a", str(path), "--create", "--format", "csv", *flags)
     connected = cli("connect", str(path), "b", "--format", "csv", *flags)
     assert (produced.code, connected.code) == (0, 0)
-    assert ("--date-order" in produced.err) == ("--date-order" in connected.err) == (not flags)
     assert records(cli, "a") == records(cli, "b")
     assert records(cli, "a")[1] == ('{"id":"2","price":"3","day":null,"city":"Köln"}', types)
 
@@ -61,8 +61,7 @@ def test_connect_reports_that_new_options_do_not_change_copied_rows(cli: Any, tm
     path = tmp_path / "days.csv"
     path.write_text("id,day\n1,01/02/2024\n")
     command = ("connect", str(path), "days", "--format", "csv")
-    assert "--date-order" in cli(*command).err
-    assert cli(*command).err == ""
+    assert cli(*command, "--date-order", "mdy").err == ""
     assert "copy it to a new topic" in cli(*command, "--date-order", "dmy").err
 
 

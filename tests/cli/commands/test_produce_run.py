@@ -5,11 +5,9 @@ from __future__ import annotations
 import bz2
 import gzip
 import lzma
-import signal
 import subprocess
 import sys
 import tarfile
-import zlib
 from pathlib import Path
 from typing import Any
 
@@ -38,18 +36,20 @@ def records(cli: Any, *parts: str) -> list[Any]:
         (zstandard.compress(LOG), "zstd decompressed"),
         (bz2.compress(LOG), "bzip2 decompressed"),
         (lzma.compress(LOG), "xz decompressed"),
-        (LOG.decode().encode("utf-16"), "UTF-16 decoded"),
         (b"\xef\xbb\xbf" + LOG, "byte order mark dropped"),
     ],
 )
 def test_input_is_decompressed_and_decoded(cli: Any, tmp_path: Path, data: bytes, done: str) -> None:
-    """Files and pipes are treated alike, with one note per run. --raw and --key-file disable this."""
-    path = tmp_path / "app.log"
+    """There is one note per run. --raw and --key-file disable this."""
+    ending = {"gzip": ".gz", "zstd": ".zst", "bzip2": ".bz2", "xz": ".xz"}.get(done.split()[0], "")
+    path = tmp_path / f"app.log{ending}"
     path.write_bytes(data)
     produced = cli("produce", "logs", str(path), str(path), "--create")
     assert produced.err == f"streamlog: {path}: {done} (use --raw to read files unchanged)\n"
-    assert cli("produce", "logs", stdin=data).err.startswith(f"streamlog: stdin: {done}")
-    assert cli("consume", "logs").out == LOG * 3
+    assert cli("produce", "logs", stdin=data).code == bool(
+        ending
+    )  # a pipe has no name to state its compression
+    assert cli("consume", "logs").out == LOG * (2 if ending else 3)
     for number, option in enumerate(("--raw", "--key-file")):
         topic = f"raw-{number}"
         assert cli("produce", topic, option, str(path), "--create").err == ""
@@ -73,7 +73,7 @@ def test_compressed_tar_archive_is_rejected(cli: Any, tmp_path: Path) -> None:
     with tarfile.open(tmp_path / "logs.tar.xz", "w:xz") as archive:
         archive.add(tmp_path / "app.log")
     done = cli("produce", "logs", str(tmp_path / "logs.tar.xz"), "--create")
-    done.failed(1, "is a tar archive", "tar -xf", "Nothing was written")
+    assert done.code == 1 and "a tar archive" in done.err and "Nothing was written" in done.err
 
 
 @pytest.mark.parametrize("format", ["value", "key-value", "json", "csv"])
@@ -98,22 +98,11 @@ def test_input_that_is_not_text_is_stored_on_request(cli: Any, option: str) -> N
     assert cli("consume", "logs").out == b"PK\x03\x04\0\n"
 
 
-def test_nul_bytes_in_the_first_line_cause_a_warning(cli: Any) -> None:
-    done = cli("produce", "logs", "--create", stdin="one\n".encode("utf-16-le"))
-    assert done.code == 0 and "UTF-16 without a byte order mark" in done.err
-
-
-@pytest.mark.integration
-def test_interrupted_compressed_pipe_is_not_reported_as_truncated(process: Any, cli: Any) -> None:
-    cli("topics", "create", "logs")
-    producing = process("produce", "logs")
-    packing = zlib.compressobj(wbits=31)
-    producing.stdin.write(packing.compress(LOG) + packing.flush(zlib.Z_SYNC_FLUSH))
-    producing.stdin.flush()
-    assert cli("consume", "logs", "--follow", "--max", "2", "--timeout", "30").out == LOG
-    producing.send_signal(signal.SIGINT)
-    out, err = producing.communicate(timeout=30)
-    assert producing.returncode == 130 and b"2 records" in out and b"truncated" not in err
+def test_utf_16_without_a_byte_order_mark_needs_its_encoding(cli: Any) -> None:
+    data = LOG.decode().encode("utf-16-le")
+    cli("produce", "logs", "--create", stdin=data).failed(1, "--encoding utf-16-le")
+    cli("produce", "logs", "--create", "--encoding", "utf-16-le", stdin=data)
+    assert cli("consume", "logs").out == LOG
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,7 @@ class GrowingFile:
 
     def append(self, content: bytes, is_finished: bool = True) -> list[list[Any]]:
         self.log, self.rest = json.loads(json.dumps(self.log)), self.rest + content
-        split, found = CsvRecords(self.log, CsvOptions(), self.warnings.append, is_finished), []
+        split, found = CsvRecords(self.log, CsvOptions(), self.warnings.append, [], is_finished), []
         for is_at_end in (False, True):
             records, size = split(self.rest, (), False, is_at_end)
             found, self.rest = found + records, self.rest[size:]

@@ -6,6 +6,7 @@ import gzip
 import json
 import os
 import shutil
+from contextlib import nullcontext
 from datetime import datetime, timezone
 from itertools import takewhile
 from pathlib import Path
@@ -45,8 +46,12 @@ def copy(cluster):
         before = len(values(cluster, "t")) if "t" in cluster.topics else 0
         with connectors.Worker(cluster) as worker:
             worker.source("logs", source or connectors.files("logs"), to="t", **options)
-            worker.run(stop_at_end=True)
-            return values(cluster, "t")[before:], worker.status()[0].details.get("skipped", [])
+            worker.end()
+            worker.wait(None)
+            skipped = worker.status()[0].details.get("skipped", [])
+            with pytest.raises(ConnectorError, match="copy is incomplete") if skipped else nullcontext():
+                worker.run()
+            return values(cluster, "t")[before:], skipped
 
     return copy
 
@@ -66,7 +71,7 @@ def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: fl
 
 
 def test_unreadable_file_is_retried_while_following(monkeypatch: pytest.MonkeyPatch) -> None:
-    def deny(path: str, report: object) -> None:
+    def deny(path: str, encoding: object) -> None:
         raise PermissionError(13, "Permission denied", path)
 
     save("a.log", b"one\n")
@@ -104,7 +109,7 @@ def test_links_pipes_and_missing_files_are_named(copy, caplog) -> None:
     os.symlink("nowhere", "logs/broken")
     os.symlink("..", "logs/parent")
     _, skipped = copy(connectors.files(["logs", "typo.log"]))
-    assert [item.partition(":")[0] for item in skipped] == ["logs/broken", "logs/pipe"]
+    assert [item.partition(":")[0] for item in skipped] == ["logs/broken", "logs/pipe", "typo.log"]
     assert "logs/parent is a link to a directory" in caplog.text
     assert "typo.log does not match any file" in caplog.text
 
@@ -122,61 +127,62 @@ def test_holes_are_ignored(copy, size: int, first_line: str | None) -> None:
     assert copy(source) == ([b"three"], [])
 
 
-def test_line_that_is_too_large_for_the_topic_is_skipped(cluster, copy) -> None:
+def test_new_topic_accepts_the_longest_line(copy) -> None:
+    line = b"x" * file_source.LINE_BYTES_MAX
+    save("a.log", line + b"\n")
+    assert copy() == ([line], [])
+
+
+def test_line_that_is_too_large_for_the_topic_stops_only_its_file(cluster, copy) -> None:
+    cluster.create_topic("t")
     large = b"x" * 1_500_000
-    save("a.log", b"1\n2\n")
-    copy()
-    save("a.log", b"3\n%b\n5\n%b\n7\n" % (large, large), "ab")
+    save("a.log", b"1\n%b\n3\n" % large)
     save("b.log", b"other\n")
-    with pytest.raises(ConnectorError, match=r"logs/a\.log, line 4: 1500000 bytes are too large"):
-        copy(errors_tolerance="none")
-    _, skipped = copy()
-    assert values(cluster, "t") == [b"1", b"2", b"3", b"5", b"7", b"other"]
-    assert [item.partition(":")[0] for item in skipped] == ["logs/a.log, line 4", "logs/a.log, line 6"]
-    assert copy() == ([], [])
+    found, [skipped] = copy()
+    assert found == [b"1", b"other"] and skipped.startswith("logs/a.log, line 2: 1500000 bytes are too large")
     cluster.topic("t").alter_config({"max.message.bytes": 2_000_000})
-    save("c.log", large + b"\n")
-    assert copy() == ([large], [])
+    assert copy() == ([large, b"3"], [])
 
 
 def test_small_topic_limit_names_the_line(cluster, copy) -> None:
     cluster.create_topic("t", config={"max.message.bytes": 1000})
     save("a.log", b"1\n%b\n3\n" % (b"x" * 2000))
-    found, [skipped] = copy()
-    assert found == [b"1", b"3"] and skipped.startswith("logs/a.log, line 2: 2000 bytes")
+    with pytest.raises(ConnectorError, match=r"logs/a\.log, line 2: 2000 bytes"):
+        copy()
+    assert copy(errors_tolerance="all") == ([b"1", b"3"], [])
 
 
 @pytest.mark.parametrize("first_line", [None, r"^\w"])
 def test_line_that_is_too_long_to_buffer_leaves_no_fragment(
-    copy, monkeypatch, first_line: str | None
+    cluster, copy, monkeypatch, first_line: str | None
 ) -> None:
     monkeypatch.setattr(file_source, "LINE_BYTES_MAX", 1 << 20)
-    save("a.log", b"1\n" + b"x" * 5_000_000)
+    save("a.log", b"1\n" + b"x" * 5_000_000, modified=4e9)
     source = connectors.files("logs", first_line=first_line)
     assert copy(source) == ([b"1"], [])
     assert source.unfinished == {"logs/a.log"}
     save("a.log", b"\n3\n", "ab")
-    assert copy(source) == (
-        [b"3"],
-        ["logs/a.log, line 2: its 5000001 bytes exceed the limit of 1 MiB per line"],
-    )
+    problem = "logs/a.log, line 2: bytes 2 to 5000003 exceed the limit of 1 MiB per line"
+    found, [skipped] = copy(source)
+    assert not found and skipped.startswith(problem)
+    assert copy(source, errors_deadletterqueue_topic_name="bad") == ([b"3"], [])
+    [letter] = cluster.topic("bad").read()
+    assert problem in str(letter.headers)
 
 
-def test_equal_files_are_separate_logs_unless_named_like_a_copy(copy, caplog) -> None:
+def test_equal_files_are_separate_logs_unless_one_has_a_rotated_name(copy, caplog) -> None:
     save("job.1.log", b"ok\n")
     copy()
-    for name in ("job.10.log", "job.2.stdout", "job.1.log.bak"):
+    for name in ("job.10.log", "job.2.stdout", "job.1.log.bak", "job.1.log.1"):
         save(name, b"ok\n")
-    assert copy() == ([b"ok", b"ok"], [])
-    [message] = caplog.messages
-    assert message.startswith("logs/job.1.log.bak is a copy of logs/job.1.log: its lines are not read again")
+    assert copy() == ([b"ok"] * 3, []) and not caplog.messages
 
 
 @pytest.mark.parametrize("names", ["job.%d.log", "job.%d.out job.%d.stderr"])
 def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, names: str) -> None:
     opened = []
     open_binary = file_content.open_binary
-    monkeypatch.setattr(file_content, "open_binary", lambda *all: opened.append(1) or open_binary(*all))
+    monkeypatch.setattr(file_content, "open_binary", lambda path, **_: opened.append(1) or open_binary(path))
     for number in range(200):
         for name in names.split():
             save(name % number, f"{name % number} has started\n".encode())
@@ -205,14 +211,15 @@ def test_work_per_restored_file_does_not_grow_with_their_number(copy, monkeypatc
     assert len(compared) == 300
 
 
-def test_overwritten_csv_file_causes_a_warning(copy, caplog) -> None:
+def test_overwritten_csv_file_needs_append(copy, caplog) -> None:
     source = connectors.files("logs", format="csv", skip_rows=1)
     save("bank.csv", b"account,main\nid,amount\n1,5\n")
     assert copy(source) == ([b'{"id":"1","amount":"5"}'], [])
-    assert "was replaced" not in caplog.text
     save("bank.csv", b"account,main\nid,amount\n2,7\n1,5\n")
-    assert len(copy(source)[0]) == 2
-    assert "logs/bank.csv was replaced" in caplog.text
+    for _ in range(2):
+        found, [skipped] = copy(source)
+        assert not found and "has replaced a file" in skipped
+    assert len(copy(connectors.files("logs", format="csv", skip_rows=1, append=True))[0]) == 2
 
 
 def test_position_without_heads_survives_rotation() -> None:
@@ -234,7 +241,7 @@ def test_pattern_gives_typed_columns(cluster, copy, caplog) -> None:
     save("a.log", lines, modified=FEBRUARY)
     pattern = r"(?P<time>.{15}) <(?<user>\d+)> (?P<ms>\d+)ms (?P<message>.*)"
     found, _ = copy(connectors.files("logs", pattern=pattern, first_line=r"^\w", complete=True))
-    assert found[0] == b"starting\r"
+    assert found[0] == b"starting"
     assert json.loads(found[1]) == {"time": "2026-01-05 10:00:01", "user": "007", "ms": "9", "message": "ok"}
     [warning] = caplog.messages
     assert "do not match the pattern" in warning and "'starting'" in warning
@@ -287,14 +294,14 @@ def test_finished_archives_outside_the_pattern_are_not_opened_again(copy, monkey
     assert copy(source) == ([b"two", b"three"], [])
     opened = set()
     open_binary = file_content.open_binary
-    monkeypatch.setattr(file_content, "open_binary", lambda *all: opened.add(all[0]) or open_binary(*all))
+    monkeypatch.setattr(file_content, "open_binary", lambda path, **_: opened.add(path) or open_binary(path))
     assert copy(source) == ([], [])
     assert opened == {"logs/app.log"}
 
 
-@pytest.mark.parametrize(("marker", "warnings"), [("-", 0), ("n/a", 1)])
-def test_dash_in_a_log_is_null_without_a_warning(cluster, copy, caplog, marker: str, warnings: int) -> None:
+@pytest.mark.parametrize("marker", ["-", "n/a"])
+def test_dash_in_a_log_is_null_without_a_warning(cluster, copy, caplog, marker: str) -> None:
     save("access.log", f"GET 512\nHEAD {marker}\n".encode())
     copy(connectors.files("logs", pattern=r"(?P<method>\w+) (?P<size>\S+)"))
     assert [row.size for row in cluster.sql("SELECT size FROM t ORDER BY method")] == [512, None]
-    assert caplog.text.count("[file-misread]") == warnings
+    assert not caplog.messages

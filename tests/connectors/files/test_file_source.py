@@ -6,6 +6,7 @@ import gzip
 import os
 import random
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,7 +15,7 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.connectors.files import file_identity, file_source
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import run_and_kill, values
 
 HEADER = b"#Fields: date time level message, the same in every file\n"
@@ -83,7 +84,7 @@ def mark_as_oldest(path: Path) -> None:
 
 def test_a_line_waits_for_its_newline(logs: Path, copy) -> None:
     append(logs / "a.log", b"one\r\ntwo\x00\xff\n\nthr")
-    assert copy() == [b"one\r", b"two\x00\xff", b""]
+    assert copy() == [b"one", b"two\x00\xff", b""]
     append(logs / "a.log", b"ee\n")
     assert copy() == [b"three"]
     append(logs / "a.log", b"end")
@@ -265,17 +266,7 @@ def test_csv_resumes_a_file_that_was_read_as_lines(logs: Path, copy) -> None:
     append(logs / "orders.csv", b"Orders\n\nid,city\n1,Oulu\n")
     assert len(copy()) == 4
     append(logs / "orders.csv", b"2,Turku\n")
-    assert copy(format="csv") == [b'{"id":"2","city":"Turku"}']
-
-
-def test_invalid_json_is_reported_but_windows_lines_are_not(logs: Path, copy, caplog) -> None:
-    append(logs / "a.log", b"1\r\n2\r\n")
-    append(logs / "b.log", b"1\r\n2\r\n")
-    copy()
-    assert not caplog.messages
-    append(logs / "c.log", b'{"a": 1,}\n')
-    assert copy(format="json") == [b'{"a": 1,}']
-    assert "c.log" in caplog.messages[-1] and "invalid JSON" in caplog.messages[-1]
+    assert copy(format="csv", append=True) == [b'{"id":"2","city":"Turku"}']
 
 
 def test_multiline_json_causes_a_warning(logs: Path, copy, caplog) -> None:
@@ -285,14 +276,14 @@ def test_multiline_json_causes_a_warning(logs: Path, copy, caplog) -> None:
     assert "a.json contains multi-line JSON" in message and "format='json'" in message
 
 
-def test_utf_16_and_truncated_gzip(logs: Path, copy) -> None:
-    (logs / "a.txt").write_bytes("ä\r\nb\n".encode("utf-16"))
+def test_compressed_file_is_read_once_it_is_whole(logs: Path, copy, cluster) -> None:
     (logs / "b.gz").write_bytes(gzip.compress(text(0, 9))[:-9])  # still being compressed
     (logs / "c.gz").write_bytes(gzip.compress(b"no newline"))
-    found = copy()
-    assert {"ä\r".encode(), b"b", b"no newline"} <= {*found}
+    with pytest.raises(ConnectorError, match=r"b\.gz"):
+        copy()
     (logs / "b.gz").write_bytes(gzip.compress(text(0, 9)))
-    assert {*found, *copy()} >= {*lines(0, 9)}
+    copy()
+    assert values(cluster, "lines") == [b"no newline", *lines(0, 9)]
 
 
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.storm) for seed in range(4, 10))])
@@ -456,8 +447,7 @@ def test_unseen_short_file_is_a_copy_or_a_later_log(logs: Path, copy, caplog, mo
     start_log(logs / "app.log.1", 0, 5, modified)
     os.truncate(logs / "app.log", 0)
     assert copy() == expected
-    [message] = caplog.messages
-    assert "missing" in message
+    assert ["missing" in message for message in caplog.messages] == [True] * bool(expected)
 
 
 def test_log_of_only_a_banner_is_not_continued_by_later_logs(logs: Path, copy) -> None:
@@ -479,8 +469,7 @@ def test_content_identifies_a_log_under_an_unrelated_name(logs: Path, copy, capl
     append(logs / "app.log", text(10, 11))
     compress(logs / "app.log", logs / "monday.gz")
     assert copy() == lines(10, 11)
-    [message] = caplog.messages
-    assert "monday.gz begins with the 320 bytes" in message
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize("has_successor", [True, False])
@@ -492,7 +481,8 @@ def test_new_log_is_rotated_while_the_source_is_stopped(logs: Path, copy, patter
     (logs / "x").mkdir()
     append(logs / "x" / "b.log.9", b"from before the first run\n")
     mark_as_oldest(logs / "x" / "b.log.9")
-    assert copy(pattern) == []
+    with pytest.raises(ConnectorError, match="matches no file"):
+        copy(pattern)
     append(logs / "x" / "c.txt.1", b"another log\n")
     append(logs / "x" / rotated, gzip.compress(b"one\n") if rotated.endswith(".gz") else b"one\n")
     mark_as_growing(logs / "x" / rotated)
@@ -547,7 +537,7 @@ def test_numbered_names_count_once_a_log_has_moved_to_one(logs, copy, app_log, n
 
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_last_line_of_a_rotated_file_is_read_or_reported(logs: Path, copy, monkeypatch, caplog, is_deleted):
-    monkeypatch.setattr(file_source, "FINISHED_MS", 10**9)
+    monkeypatch.setattr(file_source, "FINISHED_MS", 10**15)
     append(logs / "a.log", b"a\nb")
     mark_as_oldest(logs / "a.log")
     assert copy("*.log") == [b"a"]
@@ -557,11 +547,11 @@ def test_last_line_of_a_rotated_file_is_read_or_reported(logs: Path, copy, monke
     if is_deleted:
         (logs / "a.log.1").unlink()
     monkeypatch.setattr(file_source, "FINISHED_MS", 0)
-    assert copy("*.log") == ([] if is_deleted else [b"b"])
+    assert copy("*.log") == ([b"d"] if is_deleted else [b"b", b"d"])
     assert caplog.text.count("the incomplete line after byte 2 is lost") == is_deleted
     if not is_deleted:
         append(logs / "a.log.1", b"e\n")
-        assert copy("*.log") == [b"e"] and "that line is split" in caplog.text
+        assert copy("*.log") == [b"be"] and "copied again in full" in caplog.text
 
 
 def test_olddir_in_relative_paths_is_read_once(cluster, logs: Path, monkeypatch, caplog) -> None:
@@ -581,15 +571,16 @@ def test_array_with_nan_is_split(logs: Path, copy) -> None:
     assert copy(format="json") == [b'{"a": 1}', b'{"a": NaN}', b'{"a": -Infinity}']
 
 
-@pytest.mark.parametrize(("content", "warnings"), [(b"[1, 2,]", 1), (b"[\n1,\n", 1), (b"[]", 0), (b"\n ", 0)])
-def test_idle_incomplete_document_is_reported(
-    logs: Path, copy, caplog, content: bytes, warnings: int
-) -> None:
+@pytest.mark.parametrize(
+    ("content", "fails"), [(b"[1, 2,]", True), (b"[\n1,\n", True), (b"[]", False), (b"\n ", False)]
+)
+def test_incomplete_document_fails_once_it_is_idle(logs: Path, copy, content: bytes, fails: bool) -> None:
     append(logs / "a.json", content)
-    for mark in (mark_as_growing, mark_as_oldest):
-        mark(logs / "a.json")
+    mark_as_growing(logs / "a.json")
+    assert copy(format="json") == []
+    mark_as_oldest(logs / "a.json")
+    with pytest.raises(ConnectorError, match="invalid JSON") if fails else nullcontext():
         assert copy(format="json") == []
-    assert caplog.text.count("incomplete or invalid JSON") == warnings
 
 
 @pytest.mark.parametrize(

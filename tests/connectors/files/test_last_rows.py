@@ -1,11 +1,13 @@
 """A run that stops at the end waits for the last rows of new CSV files."""
 
 import os
+from contextlib import nullcontext
 
 import pytest
 
 from streamlog import connectors
 from streamlog.connectors.files import file_source
+from streamlog.errors import ConnectorError
 from streamlog.runtime.clock import ManualClock
 from tests.connectors.conftest import values
 from tests.connectors.importing import copy
@@ -53,7 +55,7 @@ def test_growing_file_does_not_prolong_the_wait(cluster, worker, clock, tmp_path
     clock.advance(8_000)
     worker.run()
     assert len(values(cluster, "t")) == 2
-    assert "a.csv was left for the next run" in caplog.text
+    assert "a.csv may still grow" in caplog.text
 
 
 def test_stop_ends_the_wait(cluster, worker, caplog):
@@ -67,15 +69,31 @@ def test_stop_ends_the_wait(cluster, worker, caplog):
     ("text", "options", "ahead_ms", "count"),
     [
         ("id,n\n1,4\n2,7", {"format": "csv", "complete": True}, 0, 2),
-        ("id,n\n1,4\n2", {"format": "csv"}, 0, 1),
-        ('id,n\n1,4\n2,"7', {"format": "csv"}, 0, 1),
         ("id,n\n1,4\n2,7", {"format": "csv"}, 3_600_000, 1),
         ("started\nstopp", {}, 0, 1),
     ],
-    ids=["complete", "missing cell", "open quote", "future", "log"],
+    ids=["complete", "future", "log"],
 )
 def test_run_does_not_wait_in_vain(cluster, tmp_path, clock, caplog, text, options, ahead_ms, count):
-    write(tmp_path / "a", text, clock.wall_ms() + ahead_ms)
+    write(tmp_path / "a.log", text, clock.wall_ms() + ahead_ms)
     copy(cluster, connectors.files(tmp_path, **options))
     assert len(values(cluster, "t")) == count
     assert NOTICE not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "format", "count"),
+    [("a.txt", "a\nb", None, 2), ("a.csv", "id,n\n1,4\n2", "csv", None), ("a.json", "[1,", "json", None)],
+)
+def test_end_of_a_new_file_is_copied_or_fails_the_run(
+    cluster, tmp_path, clock, caplog, name, text, format, count
+):
+    write(tmp_path / name, text, clock.wall_ms())
+    with connectors.Worker(cluster) as worker:
+        worker.source("in", connectors.files(tmp_path, format=format), to="t")
+        worker.end()
+        waiting.until(lambda: NOTICE in caplog.text)
+        clock.advance(11_000)
+        with nullcontext() if count else pytest.raises(ConnectorError, match=name):
+            worker.run()
+    assert count in (None, len(values(cluster, "t")))

@@ -38,8 +38,8 @@ def import_days(cluster, *days, reader=READERS["sql"], **options):
     [
         ([["1.5"], ["2,5", "none yet", "3,5"]], [1.5, 2.5, "none yet", 3.5]),
         (
-            [["01/02/2026"], ["25/03/2026"], ["03/26/2026"]],
-            [date(2026, 2, 1), date(2026, 3, 25), date(2026, 3, 26)],
+            [["25/03/2026"], ["01/02/2026"], ["03/26/2026"]],
+            [date(2026, 3, 25), date(2026, 2, 1), date(2026, 3, 26)],
         ),
         ([["1.5"], ["9007199254740993"]], [1.5, 9007199254740993]),
         ([["5%"], ["7%", "0"]], [0.05, 0.07, 0]),
@@ -124,9 +124,9 @@ def test_sample_decides_for_the_rest_of_a_large_file(cluster, first, last, expec
         ([["YES", "NO"], ["NO"]], "SELECT MAX(UPPER(x)) FROM t", "YES"),
         ([["NULL", "NULL"], ["4"]], "SELECT SUM(CAST(NULLIF(x, 'NULL') AS INT)) FROM t", 4),
         ([["NULL", "NULL"], ["4"]], "SELECT COUNT(*) FROM t WHERE x <> 'NULL'", 1),
-        ([["01/02/2026"], ["25/03/2026"]], "SELECT COUNT(*) FROM t WHERE x = '01/02/2026'", 1),
+        ([["25/03/2026"], ["01/02/2026"]], "SELECT COUNT(*) FROM t WHERE x = '01/02/2026'", 1),
         (
-            [["01/02/2026"], ["25/03/2026"]],
+            [["25/03/2026"], ["01/02/2026"]],
             "SELECT MIN(PARSE_DATE(x, 'dd/MM/yyyy')) FROM t",
             date(2026, 2, 1),
         ),
@@ -145,7 +145,7 @@ def test_query_that_fits_neither_type_fails(cluster):
 
 @pytest.mark.parametrize("declaration", [None, "CREATE STREAM t (id BIGINT, x DATE)"])
 def test_persistent_query_gets_decided_cells(cluster, declaration):
-    import_days(cluster, ["01/02/2026"], ["25/03/2026"])
+    import_days(cluster, ["25/03/2026"], ["01/02/2026"])
     if declaration:
         cluster.sql(declaration)
     cluster.sql("CREATE STREAM days AS SELECT id, x FROM t")

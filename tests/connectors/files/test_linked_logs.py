@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import gzip
 import os
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from streamlog import connectors
+from streamlog.errors import ConnectorError
 from tests.connectors import importing
 from tests.connectors.conftest import values
 
@@ -31,7 +33,8 @@ def copy(cluster):
     def copy(paths="node/containers/*.log", skipped=0):
         before = len(values(cluster, "t")) if "t" in cluster.topics else 0
         source = connectors.files(paths)
-        importing.copy(cluster, source)
+        with pytest.raises(ConnectorError, match="incomplete") if skipped else nullcontext():
+            importing.copy(cluster, source)
         assert source.skipped == skipped
         records = list(cluster.topic("t").read())[before:]
         return sorted((int(record.value), Path(dict(record.headers)["file"].decode())) for record in records)

@@ -79,11 +79,10 @@ def test_only_a_record_that_can_grow_is_left_for_the_next_run(cluster, caplog):
     assert "the last record of logs/app.log may still grow" in caplog.text
 
 
-def test_a_last_line_without_a_newline_is_reported(cluster, caplog):
+def test_an_idle_last_line_needs_no_newline(cluster, caplog):
     append(b"2026-01-05 fine\n" + TRACE, IDLE)
-    assert copy(cluster) == [b"2026-01-05 fine"]
-    [warning] = warnings(caplog)
-    assert warning.endswith("[file-not-read]")
+    assert copy(cluster) == [b"2026-01-05 fine", TRACE]
+    assert not warnings(caplog)
 
 
 @pytest.mark.parametrize("is_compressed", [False, True])

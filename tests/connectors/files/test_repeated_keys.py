@@ -1,157 +1,185 @@
-"""The checks of a keyed import do not depend on the number of earlier records, and do not read them all."""
+"""A key that a later file repeats corrects its row, belongs to an event, or stops that file."""
 
 from __future__ import annotations
 
 import os
-import re
-from datetime import date, timedelta
 from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from streamlog import connectors
-from streamlog.client.reading.log_follower import LogFollower
-from streamlog.connectors.files import imported_keys, repeated_keys
-from streamlog.connectors.running.replaced_rows import has_row_keys
+from streamlog.client.declarations.descriptions import describe, description_of, descriptions_of
+from streamlog.connectors.files import file_reader, imported_keys
+from streamlog.errors import ConnectorError
 from tests.connectors import importing
 from tests.support import waiting
 
 MODIFICATION_TIMES = count(1_700_000_000, 60)
 
 
-@pytest.fixture(autouse=True)
-def inbox(cluster, tmp_path, monkeypatch):
+@pytest.fixture(autouse=True, params=["one_batch", "small_batches"])
+def inbox(request, cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(imported_keys, "STEP_OFFSETS", 7)
+    if request.param == "small_batches":
+        monkeypatch.setattr(file_reader, "CHUNK_BYTES", 16)
+        monkeypatch.setattr(imported_keys, "SEARCHES_MAX", 1)
     Path("in").mkdir()
-    cluster.create_topic("t", partitions=3, retention_ms=-1)
+    cluster.create_topic("t", partitions=3)
 
 
-def deliver(name, keys):
-    """Write a file of rows, given its name or the number of its day."""
-    name = f"prices-{date(2025, 1, 1) + timedelta(name)}" if isinstance(name, int) else name
-    modified = next(MODIFICATION_TIMES)
-    Path("draft").write_text("sku,price\n" + "".join(f"s{key},{modified}\n" for key in keys))
-    os.utime("draft", (modified, modified))
+def deliver(name, keys, n):
+    """Write a file whose rows have one value of `n`. Each character of `keys` is a key."""
+    Path("draft").write_text("sku,n\n" + "".join(f"{key.strip()},{n}\n" for key in keys))
+    os.utime("draft", (next(MODIFICATION_TIMES),) * 2)
     os.replace("draft", f"in/{name}.csv")  # a running source must not see it with another content or time
 
 
+def source(**options):
+    return connectors.files("in", format="csv", key="sku", **options)
+
+
 def run(cluster, **options):
-    importing.copy(cluster, connectors.files("in", format="csv", key="sku", **options))
+    importing.copy(cluster, source(**options))
 
 
-@pytest.mark.parametrize("keys_max", [3, 1_000_000])
-@pytest.mark.parametrize("runs", ["one_run", "daily_runs", "archived"])
-@pytest.mark.parametrize(
-    ("late_keys", "overwritten"),
-    [([39], "01-08"), ([*range(100, 110), 15], "01-04"), ([0, 100], None), ([100], None)],
-    ids=["newest_row", "older_row", "row_of_an_earlier_day", "new_row"],
-)
-def test_a_late_file_is_reported_whatever_the_limit(
-    cluster, monkeypatch, caplog, keys_max, runs, late_keys, overwritten
-):
-    monkeypatch.setattr(repeated_keys, "KEYS_MAX", keys_max)
-    for day in (0, 1, 3, 4, 5, 6, 7):
-        deliver(day, range(5 * day, 5 * day + 5))
-        if runs != "one_run":
-            run(cluster, append=True)
+def rows(cluster):
+    return " ".join(sorted(f"{row.sku}{row.n}" for row in cluster.sql("SELECT sku, n FROM t")))
+
+
+def remove_key_use(cluster):
+    """Give the topic the description of storage format 4."""
+    [own] = descriptions_of(cluster, "t")
+    describe(cluster, "t", replace(own, key_use="", kind=None), replaces_own=True)
+
+
+CHOICES = {
+    "append": ({"append": True}, None, "a1 b2 c2"),
+    "table": ({}, "CREATE TABLE t (sku STRING PRIMARY KEY, n INT)", "a1 b2 c2"),
+    "stream": ({}, "CREATE STREAM t (sku STRING, n INT)", "a1 b1 b2 c2"),
+    "stream_and_append": ({"append": True}, "CREATE STREAM t (sku STRING, n INT)", "a1 b1 b2 c2"),
+}
+
+
+@pytest.mark.parametrize("runs", ["one_run", "daily_runs"])
+@pytest.mark.parametrize("choice", CHOICES)
+def test_repeated_key_stops_its_file_until_its_meaning_is_stated(cluster, runs, choice):
+    deliver("first", "ab", 1)
+    if runs == "daily_runs":
+        run(cluster)
+    deliver("second", "bc", 2)
+    for _ in range(2):
+        with pytest.raises(
+            ConnectorError, match=r"second.csv: it has the key 'b'.*--append.*--replace.*STREAM"
+        ):
+            run(cluster)
+    assert rows(cluster) == "a1 b1"
+    options, statement, expected = CHOICES[choice]
+    if statement:
+        cluster.sql(statement)
+    run(cluster, **options)
+    assert rows(cluster) == expected
+
+
+def test_replace_continues_a_stopped_import(cluster):
+    deliver("stock", "ab", 1)
+    run(cluster)
+    deliver("stock", "bc", 2)
+    with pytest.raises(ConnectorError, match="--replace"):
+        run(cluster)
+    run(cluster, replace=True)
+    assert rows(cluster) == "b2 c2"
+
+
+@pytest.mark.parametrize("append", [False, True])
+@pytest.mark.parametrize("files", [["aba", "ab"], ["ab", "acdefghijc", "a"]], ids=["first", "later"])
+def test_key_that_repeats_within_a_file_makes_the_rows_events(cluster, append, files):
+    for number, keys in enumerate(files):
+        deliver(f"p-2026-01-0{9 - number}", keys, number)
+        run(cluster, append=append)
+    assert len(rows(cluster).split()) == len("".join(files)) and description_of(cluster, "t").kind is None
+
+
+@pytest.mark.parametrize("append", [False, True])
+def test_growing_file_that_repeats_a_key_has_events(cluster, append):
+    deliver("orders", "ab", 1)
+    run(cluster, append=append)
+    with open("in/orders.csv", "a") as file:
+        file.write("a,2\n")
+    run(cluster, append=append)
+    assert rows(cluster) == "a1 a2 b1"
+
+
+@pytest.mark.parametrize("runs", ["daily_runs", "archived", "following"])
+def test_late_file_adds_only_the_keys_that_no_later_file_has(cluster, runs):
+    files = [(1, "abc"), (3, "bd"), (4, "e"), (2, "bcdf")]
+    if runs == "following":
+        with connectors.Worker(cluster) as worker:
+            worker.source("s", source(append=True), to="t")
+            for (day, keys), copied in zip(files, (3, 5, 6, 8), strict=True):
+                deliver(f"p-2026-01-0{day}", keys, day)
+                waiting.until(lambda copied=copied: worker.copied == copied)
+    for day, keys in files if runs != "following" else ():
+        deliver(f"p-2026-01-0{day}", keys, day)
+        run(cluster, append=True)
         if runs == "archived":
             os.remove(*Path("in").iterdir())
+    assert rows(cluster) == "a1 b3 c2 d3 e4 f2"
+
+
+def test_rewritten_file_of_a_table_stops_only_if_it_lacks_a_row(cluster):
+    cluster.sql("CREATE TABLE t (sku STRING PRIMARY KEY, n INT)")
+    for keys, n in (("ab", 1), ("abc", 2)):
+        deliver("stock", keys, n)
+        run(cluster)
+    deliver("stock", "bc", 3)
+    with pytest.raises(ConnectorError, match="has replaced a file"):
+        run(cluster)
+    assert rows(cluster) == "a2 b2 c2"
+
+
+def test_row_of_a_table_needs_a_key(cluster):
+    deliver("first", "a", 1)
     run(cluster, append=True)
-    assert not caplog.messages
-    deliver(2, late_keys)
-    run(cluster, append=True)
-    reported = re.findall(r"01-03.csv arrived late .* newer ones from in/prices-2025-(\S+).csv", caplog.text)
-    assert reported == ([overwritten] if overwritten else [])
-    assert len(caplog.messages) == len(reported)
-
-
-@pytest.mark.parametrize("keys_max", [3, 1_000_000])
-def test_a_late_file_is_reported_by_a_source_that_keeps_running(cluster, monkeypatch, caplog, keys_max):
-    monkeypatch.setattr(repeated_keys, "KEYS_MAX", keys_max)
-    for day in (0, 2):
-        deliver(day, range(10 * day, 10 * day + 10))
-    with connectors.Worker(cluster) as worker:
-        worker.source("s", connectors.files("in", format="csv", key="sku", append=True), to="t")
-        waiting.until(lambda: worker.copied == 20)
-        deliver(1, [29])
-        waiting.until(lambda: worker.copied == 21)
-    assert "arrived late" in caplog.text
-
-
-@pytest.mark.parametrize("searches_max", [0, 4])
-def test_a_correction_of_an_old_file_counts_its_current_rows(cluster, monkeypatch, caplog, searches_max):
-    monkeypatch.setattr(repeated_keys, "SEARCHES_MAX", searches_max)
-    for name, keys in [
-        ("north", range(20)),
-        ("south", range(20, 40)),
-        ("fix", [0, 1]),
-        ("west", range(40, 60)),
-    ]:
-        deliver(name, keys)
+    deliver("second", " b", 2)
+    with pytest.raises(ConnectorError, match="no value for the key sku"):
         run(cluster, append=True)
-    deliver("second_fix", [2, 3, 4, 99])
+    importing.copy(cluster, source(append=True), errors_tolerance="all")
+    assert rows(cluster) == "a1 b2"
+
+
+def test_topic_that_was_filled_without_key_use_keeps_its_meaning(cluster):
+    deliver("p-2026-01-02", "ab", 2)
     run(cluster)
-    [message] = caplog.messages
-    assert "second_fix.csv repeats keys of an earlier file, and lacks 15 rows of it" in message
-
-
-def test_keys_that_repeat_within_any_earlier_file_identify_no_rows(cluster, caplog):
-    for day, customers in enumerate([[1, 1, 2], [3, 4], [3, 5]]):
-        deliver(day, customers)
+    remove_key_use(cluster)
+    deliver("p-2026-01-03", "b", 3)
+    with pytest.raises(ConnectorError, match="CREATE TABLE"):
         run(cluster)
-    assert not has_row_keys(cluster, "t") and not caplog.messages
-
-
-@pytest.fixture
-def counts(monkeypatch):
-    """A list whose last item counts the records that the checks read."""
-
-    def counted(self, *arguments):
-        for part in read_spans(self, *arguments):
-            counts[-1] += len(part)
-            yield part
-
-    counts = []
-    read_spans = LogFollower.read_spans
-    monkeypatch.setattr(LogFollower, "read_spans", counted)
-    return counts
-
-
-@pytest.mark.parametrize("is_dated", [True, False], ids=["dated", "same_name"])
-def test_the_next_file_of_a_series_reads_only_the_newest_records(cluster, counts, caplog, is_dated):
-    for day in range(24):
-        deliver(day if is_dated else "prices", range(30 + (day > 3) + (day > 22)))
-        counts.append(0)
-        run(cluster)
-    assert 0 < counts[23] <= 1.5 * counts[4]  # each of these two has a new key
-    assert not caplog.messages
-
-
-@pytest.mark.parametrize("keys_max", [3, 1_000_000])
-@pytest.mark.parametrize("shared_key", [None, 1_000])
-def test_a_backfill_does_not_read_the_topic_for_each_file(
-    cluster, monkeypatch, counts, caplog, keys_max, shared_key
-):
-    monkeypatch.setattr(repeated_keys, "KEYS_MAX", keys_max)
-    counts.append(0)
-    deliver(100, range(1_000, 1_300))
     run(cluster, append=True)
-    for day in range(30):
-        deliver(day, [day, shared_key] if shared_key and day == 20 else [day])
+    assert rows(cluster) == "a2 b2 b3"
+    deliver("p-2026-01-01", "ac", 1)
+    with pytest.raises(ConnectorError, match="CREATE TABLE"):
+        run(cluster, append=True)
+    cluster.sql("CREATE TABLE t (sku STRING PRIMARY KEY, n INT)")
     run(cluster, append=True)
-    assert counts[0] < 10 * 300
-    assert re.findall(r"(\d\d-\d\d).csv arrived late", caplog.text) == (["01-21"] if shared_key else [])
+    assert rows(cluster) == "a2 b3 c1"
 
 
-def test_a_backfill_does_not_read_keys_that_the_source_remembers(cluster, counts, caplog):
-    counts.append(0)
-    deliver(100, range(1_000, 1_300))
-    with connectors.Worker(cluster) as worker:
-        worker.source("s", connectors.files("in", format="csv", key="sku", append=True), to="t")
-        waiting.until(lambda: worker.copied == 300)
-        for day in range(3):
-            deliver(day, [day])
-            waiting.until(lambda day=day: worker.copied == 301 + day)
-    assert counts == [0] and not caplog.messages
+def test_events_of_a_topic_without_key_use_do_not_stop_it(cluster):
+    deliver("first", "aba", 1)
+    run(cluster)
+    remove_key_use(cluster)
+    deliver("second", "b", 2)
+    run(cluster)
+    assert rows(cluster) == "a1 a1 b1 b2"
+
+
+def test_declared_table_needs_a_key_column(cluster):
+    cluster.declare_topic("d", key=str, value="json", table=True, partitions=2)
+    deliver("stock", "a", 1)
+    for options in ({}, {"replace": True}):
+        with pytest.raises(ConnectorError, match="needs --key"):
+            importing.copy(cluster, connectors.files("in", format="csv", **options), to="d")
+    importing.copy(cluster, source(), to="d")
+    assert cluster.sql("SELECT COUNT(*) AS n FROM d")[0].n == 1

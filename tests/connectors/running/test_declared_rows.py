@@ -126,10 +126,8 @@ def test_one_bad_cell_does_not_reject_the_others_of_its_column(cluster):
 def test_missing_key_option_is_named(cluster, source):
     topic = declare(cluster, int)
     save((7, 5))
-    with nullcontext() if source == "replace" else pytest.raises(ConnectorError):
+    with pytest.raises(ConnectorError, match="--key"):
         copy(cluster, connectors.files("in.csv", format="csv", replace=source == "replace"))
-    [message] = pitfalls.take()
-    assert "--key" in message
     copy(cluster, SOURCES[source]())
     assert list(map(tuple, cluster.sql("SELECT key, x FROM t"))) == [(7, 5)]
     assert current(topic)[7] == 5
@@ -210,7 +208,12 @@ def test_replace_keeps_the_earlier_version_of_a_rejected_row(cluster, tolerance,
     topic = declare(cluster, int)
     for export in [(1, 1), (2, 2), (3, 3)], [(1, 7), (2, 2.5)], [(9, 0.5)]:
         save(*export)
-        copy(cluster, SOURCES["replace"](), errors_tolerance=tolerance)
+        with (
+            nullcontext()
+            if tolerance or len(export) == 3
+            else pytest.raises(ConnectorError, match="unfit row")
+        ):
+            copy(cluster, SOURCES["replace"](), errors_tolerance=tolerance)
     assert current(topic) == rows
 
 

@@ -90,10 +90,13 @@ def test_column_is_left_out_and_a_misspelled_name_copies_nothing(cluster, capfd,
         ("pattern", f"two:{SECRET}:6"),
     ],
 )
-def test_line_whose_columns_are_unclear_is_skipped(cluster, capfd, source, line):
+def test_line_whose_columns_are_unclear_is_rejected_without_its_text(cluster, capfd, source, line):
     with open(COMMANDS[source].split()[0], "a") as file:
         file.write(f"\n{line}\n")
-    assert connect(source, "--exclude", "password", "--complete", "--dead-letters", "letters", "--quiet") == 1
+    assert connect(source, "--exclude", "password", "--complete", "--quiet") == 1
+    assert connect(source, "--exclude", "password", "--complete", "--dead-letters", "letters", "--quiet") == 0
+    [letter] = cluster.topic("letters").read()
+    assert SECRET not in repr((letter.value, letter.headers))
     messages = capfd.readouterr().err
     assert "[input-skipped]" in messages and SECRET not in messages
     assert columns(cluster) == [["id", "n"]]

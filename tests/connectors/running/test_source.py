@@ -1,6 +1,6 @@
 """What a source connector does for its source: handles, topics, names and the end of a run."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -12,6 +12,7 @@ from streamlog.client.declarations.descriptions import description_of
 from streamlog.connectors.files import table_files
 from streamlog.connectors.mirror.mirror_run import Mirror
 from streamlog.connectors.old_positions import SHARES_FIELD, VERSION_FIELD
+from streamlog.errors import ConnectorError
 from tests.connectors.conftest import values
 from tests.connectors.databases.helpers import run
 from tests.connectors.importing import copy
@@ -84,7 +85,7 @@ def test_imported_rows_are_compressed_and_do_not_expire(cluster, tmp_path):
 def test_last_row_that_is_left_behind_is_reported(cluster, tmp_path, caplog):
     (tmp_path / "a.log").write_text("one\ntwo")
     assert copy(cluster, connectors.files(tmp_path / "a.log")).copied == 1
-    assert "a.log was left for the next run" in caplog.text
+    assert "a.log may still grow" in caplog.text
     assert copy(cluster, connectors.files(tmp_path / "a.log", complete=True)).copied == 1
 
 
@@ -97,9 +98,8 @@ def test_only_earlier_connectors_share_files_because_of_their_names(cluster, tmp
         del position[SHARES_FIELD], position[VERSION_FIELD]
         worker.alter_offsets("east-to-t", position)
     copy(cluster, connectors.files(tmp_path / "a.log"), name="east-to-t")
-    assert copy(cluster, connectors.files(tmp_path / "a.log"), name="west").copied == (
-        0 if is_upgraded else 1
-    )
+    with nullcontext() if is_upgraded else pytest.raises(ConnectorError, match="already copied"):
+        assert copy(cluster, connectors.files(tmp_path / "a.log"), name="west").copied == 0
 
 
 def test_running_source_follows_a_replaced_file(cluster, tmp_path, monkeypatch):

@@ -330,7 +330,7 @@ def test_connector_names_are_unique_per_endpoint() -> None:
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     ("name", "content"),
     [
@@ -345,7 +345,7 @@ def test_files_saved_by_other_editors(name: str, content: str, encoding: str, ne
 
 
 def test_secrets_saved_by_other_editors() -> None:
-    Path("token").write_bytes("t0ken\r\n".encode("utf-16"))
+    Path("token").write_bytes("t0ken\r\n".encode("utf-8-sig"))
     Path("db.properties").write_bytes("password=p\xe4ss\r\n".encode("latin-1"))
     assert filled(["${directory:.:token}", "${file:db.properties:password}"], "f") == ["t0ken", "p\xe4ss"]
 
