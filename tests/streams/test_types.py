@@ -26,9 +26,7 @@ def test_aggregates_keep_types(partitions):
         slowest.map(lambda click: click.ms).to("slowest")
         pages.aggregate("last", last()).map(lambda click: click.ms).to("last")
         pages.aggregate("sum", aggregate_with(int, lambda ms, click: ms + click.ms)).to("sum")
-        pages.aggregate("all", n=collect(), z=last()).map(lambda row: [one["ms"] for one in row["n"]]).to(
-            "all"
-        )
+        pages.aggregate("all", n=collect(), z=last()).map(lambda row: [one.ms for one in row["n"]]).to("all")
         return "slowest", "last", "sum", "all"
 
     found = same_in_every_way(build, SCRIPT, partitions=partitions)

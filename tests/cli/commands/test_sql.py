@@ -127,7 +127,7 @@ def test_push_query_counts_a_growing_log(process: Any, cli: Any) -> None:
 @pytest.mark.parametrize("flags", [["--quiet"], ["--json"], ["--format", "csv"]])
 @pytest.mark.parametrize("emit", ["", "EMIT CHANGES LIMIT 3"])
 def test_warnings_go_to_stderr_in_every_format(logs: Any, flags: list[str], emit: str) -> None:
-    done = logs("sql", f"SELECT CAST(message AS INT) AS n FROM logs {emit}", *flags)
+    done = logs("sql", f"SELECT PARSE_DATE(message, 'yyyy') AS n FROM logs {emit}", *flags)
     assert done.code == 0 and "NULL" not in done.text
     (line,) = done.err.splitlines()
     assert line.startswith("warning: 3 values became NULL") and "offset 0 of logs" in line
@@ -148,5 +148,5 @@ def test_script_prints_every_result(logs: Any) -> None:
     assert logs("sql", script, "1", "2").text == "a\n1\n\nb\n2\n"
     done = logs("sql", script, "1", "2", "--json")
     assert done.json == [{"b": 2}] and "statement 1 is not printed" in done.err
-    done = logs("sql", "SELECT CAST('x' AS INT) AS a; SELECT * FROM missing")
+    done = logs("sql", "SELECT SQRT(-1) AS a; SELECT * FROM missing")
     assert done.code and done.text.startswith("a\n") and done.err.count("became NULL") == 1
