@@ -156,8 +156,6 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     )
     persistent = target.keyed_query(plan, rules) if target and made.kind == "TABLE" else plan(rules)
     _check_kind(text, made, persistent)
-    for option in OF_KEYS:  # The query determines these options.
-        options.pop(option, None)
     if before is None or before.query:
         refuse_loop(context, text, made, topic, persistent)
     written, known = _result(context, text, made, before, persistent, topic, options, target)
@@ -203,6 +201,8 @@ def _result(
     target: DeclaredTarget | None,
 ) -> tuple[str, Declaration]:
     """Return the CREATE statement for the result of a query, and its declaration."""
+    for option in OF_KEYS:  # The query determines these options.
+        options.pop(option, None)
     columns = persistent.columns if before is None else _as_before(persistent.columns, before)
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")

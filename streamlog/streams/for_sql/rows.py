@@ -10,7 +10,6 @@ from streamlog.streams.rows.event_time import (
     as_local,
     first_in_seconds,
     first_without_zone,
-    format_time,
     in_seconds,
     without_zone,
 )
