@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from streamlog import pitfalls
 from streamlog.record import Headers
 
 
@@ -19,9 +18,3 @@ def is_truncation(headers: Headers) -> bool:
 def replaces_rows(headers: Headers) -> bool:
     """Return whether a record is an update, a delete or a truncation."""
     return ("__op", b"u") in headers or ("__op", b"d") in headers or is_truncation(headers)
-
-
-def warn_of_truncation(subject: str) -> None:
-    """Warn that the latest rows of a table or topic include rows that a truncation has removed."""
-    message = "its source was truncated, but it keeps the earlier rows"
-    pitfalls.warn("table-ignores-truncation", subject, message, count=0)

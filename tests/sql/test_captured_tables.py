@@ -91,25 +91,11 @@ def test_key_column_with_another_name_has_the_whole_key(cluster):
     assert rows(cluster, "SELECT * FROM t") == [('{"id":1}', 1)]
 
 
-def test_truncation_is_applied_or_reported(cluster, caplog):
-    for name, partitions in ("one", 1), ("two", 2):
-        send(cluster, name, ({"id": 1}, {"n": 1}), ({}, None), ({"id": 2}, {"n": 2}), partitions=partitions)
-        cluster.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT)")
+def test_stored_truncation_record_is_applied(cluster):
+    send(cluster, "one", ({"id": 1}, {"n": 1}), ({}, None), ({"id": 2}, {"n": 2}), partitions=1)
+    cluster.sql("CREATE TABLE one (id INT PRIMARY KEY, n INT)")
     assert rows(cluster, "SELECT * FROM one") == [(2, 2)]
     assert rows(cluster, "SELECT * FROM one WHERE id = 1") == []
-    assert "table-ignores-truncation" not in caplog.text
-    rows(cluster, "SELECT * FROM two")
-    assert "table-ignores-truncation" in caplog.text
-
-
-def test_latest_arrow_rows_report_a_truncation(cluster, caplog):
-    send(cluster, "t", ({"id": 1}, {"n": 1}), headers=[("__op", b"c")])
-    cluster.topic("t").to_arrow(latest=True)
-    send(cluster, "t", ({}, None), headers=[("__op", b"t")])
-    cluster.topic("t").to_arrow()
-    assert "table-ignores-truncation" not in caplog.text
-    cluster.topic("t").to_arrow(latest=True)
-    assert "table-ignores-truncation" in caplog.text
 
 
 def test_undeclared_topic_has_the_types_of_the_table(cluster):

@@ -57,7 +57,6 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.arrow_columns import integer_array, validate_json
 from streamlog.files.arrow_types import origin_types
-from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.files.imported_rows import ImportedRows
 from streamlog.files.source_tables import AddedColumns
 from streamlog.files.typed_columns import BatchTypes
@@ -243,8 +242,6 @@ class TopicView:
     def _newest(self, parts: Iterable[Columns]) -> Newest:
         latest = LatestRecords(self._partitions)
         for part in parts:
-            if any(map(is_truncation, filter(None, part.headers or ()))):
-                warn_of_truncation(f"topic {part.topic!r}")
             keys = self._identities(part)
             latest.add(part, [value is not None for value in part.values or ()], keys, identities=keys)
         return {

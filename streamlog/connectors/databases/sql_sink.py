@@ -199,7 +199,9 @@ class SqlSink(Sink):
             if (target := self._existing(name, example)) is not None:
                 target = self._add_defaults(name, target, [entry])
                 if target.is_inferred and self._definitions.may_evolve(target):
-                    self._load(name, example, [entry])
+                    with self._database.transaction() as connection:
+                        self._definitions.add_empty_columns(connection, target, entry)
+                    self._load(name, example, [])
             elif not self._invalid_table(name, example):
                 self._check_not_dropped(name)
                 keyed = example if self._key_ignore is None else self._keyed(example, None)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from decimal import Decimal
 from difflib import get_close_matches
 from functools import partial
+from operator import methodcaller
 from typing import Any
 
 from streamlog import pitfalls
@@ -95,6 +96,22 @@ class TableDefinitions:
         elif target.is_inferred:
             _fill_defaults(connection, target, missing, entries)
         return target
+
+    def add_empty_columns(self, connection: Any, target: Target, example: RowEntry) -> None:
+        """Add the columns of a source table in which no row has had a value yet."""
+        self._database.lock_definition(connection, target.name.name)
+        target = read_target(self._database, connection, target.name, self._key, {})
+        table = sa.Table(target.table.name, sa.MetaData(), schema=target.table.schema)
+        for name, kind in target.by_column(self._inferred_types([example])).items():
+            if not target.has_column(name):
+                table.append_column(sa.Column(name, kind) if kind else self._database.untyped_column(name))
+        if table.columns:
+            self._database.begin(connection)
+        for column in table.columns:
+            action = f"ADD COLUMN {self._database.quoted(column.name)} {self._compiled(column.type)}"
+            self._define(connection, partial(execute_raw, self._alter(target, action)))
+            if column.comment:
+                self._define(connection, methodcaller("execute", sa.schema.SetColumnComment(column)))
 
     def may_evolve(self, target: Target) -> bool:
         """Return whether the sink may add columns to a table and widen them."""

@@ -27,7 +27,7 @@ import msgspec
 from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
 from streamlog.client.consuming.consumer import keep_resent_copies
-from streamlog.client.declarations.descriptions import copy_description, description_keys, source_tables_of
+from streamlog.client.declarations.descriptions import copy_description, description_keys
 from streamlog.client.handles import OMITTED, selection
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
@@ -61,7 +61,6 @@ from streamlog.connectors.mirror.mirror_topics import (
     select_names,
     select_topics,
 )
-from streamlog.connectors.running.outdated_copies import warn_of_outdated_copies
 from streamlog.errors import (
     ConfigError,
     LogTruncationError,
@@ -352,10 +351,7 @@ class Mirror:
         places = self._first_places
         for name, keys in description_keys(self._source).items():
             if name in places and self._described.get(places[name]) != keys:
-                earlier = source_tables_of(self._target, name)
                 copy_description(self._source, name, self._target, name)
-                if earlier:
-                    warn_of_outdated_copies(self._target, name, earlier, source_tables_of(self._target, name))
                 self._described[places[name]] = keys
 
     def _expires_at_source(self, topic: str, retention_ms: int) -> bool:

@@ -30,7 +30,6 @@ from streamlog.client.reading.newest_record import newest_record
 from streamlog.client.reading.stored_keys import stored_keys
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
-from streamlog.connectors.running.outdated_copies import warn_of_outdated_copies
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
 from streamlog.errors import ConnectorError, StreamlogError
@@ -167,11 +166,8 @@ class Destination:
 
         Call this after the tables' first rows were written. A sink takes a table without records for an empty one.
         """
-        earlier = source_tables_of(self.cluster, topic)
         store_source_tables(self.cluster, topic, [] if self.is_transformed else tables)
-        current = source_tables_of(self.cluster, topic)
-        warn_of_outdated_copies(self.cluster, topic, earlier, current)
-        return current == tables
+        return source_tables_of(self.cluster, topic) == tables
 
     def is_only_source(self) -> bool:
         """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""

@@ -44,12 +44,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Name it after one of them, or capture them with `topic_per_table=True`.",
     ),
     Pitfall(
-        "table-ignores-truncation",
-        "A captured table was truncated. Only pull queries of a topic with one partition apply that, and "
-        "`to_arrow(latest=True)` does not.",
-        "Capture the table again into a new topic, and empty it with `DELETE` in future.",
-    ),
-    Pitfall(
         "import-blocks-writers",
         "A very large SQLite table is imported from a database without WAL, whose writers may time out meanwhile.",
         "Run `PRAGMA journal_mode=WAL` in the database once.",

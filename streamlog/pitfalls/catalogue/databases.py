@@ -39,11 +39,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Unless that is intended, alter the publication or give the table a primary key.",
     ),
     Pitfall(
-        "cdc-column-changed",
-        "A column was renamed, or added with a default that cannot be applied, so earlier rows lack its values.",
-        "Update every row, or take a new snapshot.",
-    ),
-    Pitfall(
         "cdc-generated-columns",
         "Records omit generated columns. PostgreSQL 18 includes stored ones if the publication has them, as a new "
         "connector's does.",

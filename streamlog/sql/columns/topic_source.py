@@ -698,7 +698,7 @@ class TopicSource:
             else self._timed_parts(fields, read, keeps_timestamps=True)
         )
         if (table := self.captured_table()) is not None:
-            parts = captured_rows(self.declared_name, table, self.partitions, parts)
+            parts = captured_rows(table, self.partitions, parts)
         for part in latest_records(
             self.name, self.partitions, parts, self._identities, expired, self.is_ksqldb
         ):

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from streamlog.client.reading.latest import LatestRecords, selected_records
 from streamlog.columns import Columns
 from streamlog.errors import SqlError
-from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
@@ -61,16 +60,14 @@ def latest_records(
             )
 
 
-def captured_rows(name: str, table: str, partitions: int, parts: Iterable[Columns]) -> Iterator[Columns]:
+def captured_rows(table: str, partitions: int, parts: Iterable[Columns]) -> Iterator[Columns]:
     """Yield the records of one captured table, and for its truncation a tombstone for each earlier key."""
     truncation = object_keys.truncation_of(table)
     keys: dict[bytes | None, None] = {}
     for part in parts:
         part = selected_records(part, [object_keys.table_of(key) == table for key in part.keys or ()])
         is_row = [key != truncation for key in part.keys or ()]
-        if not all(is_row) and partitions > 1:
-            warn_of_truncation(f"table {name}")
-        elif not all(is_row):
+        if not all(is_row) and partitions == 1:  # other partitions have no order relative to it
             after = is_row[::-1].index(False)
             part = selected_records(part, [False] * (len(part) - after) + [True] * after)
             keys.pop(None, None)

@@ -118,6 +118,19 @@ def test_import_without_options_follows_all_changes(cluster, url, tmp_path, colu
             cluster.connectors.reset("import")
 
 
+def test_sink_gets_new_columns_that_have_no_values_yet(cluster, url):
+    run(url, "CREATE TABLE a (id INT PRIMARY KEY)", "INSERT INTO a VALUES (1)")
+    for statements, expected in (
+        (["SELECT 1"], [(1,)]),
+        (["ALTER TABLE a ADD n INT", "ALTER TABLE a ADD note TEXT"], [(1, None, None)]),
+        (["UPDATE a SET n = 2, note = 'x'"], [(1, 2, "x")]),
+    ):
+        run(url, *statements)
+        load(cluster, url, table="a")
+        export(cluster, url, "t", auto_evolve=True)
+        assert run(url, "SELECT * FROM t") == expected
+
+
 def test_equal_rows_without_a_key_are_counted(cluster, url):
     run(url, "CREATE TABLE t (n INT)", "INSERT INTO t VALUES (1), (1), (2)")
     assert load(cluster, url) == 3

@@ -40,7 +40,7 @@ REREAD = {
 }
 """The statements of each migration. None is a run of the connector."""
 NOT_REREAD = {
-    "added": [ALTER + "ADD b INT", ALTER + "ALTER b SET DEFAULT 7"],
+    "added": [ALTER + "ADD b INT, ADD c TEXT", ALTER + "ALTER b SET DEFAULT 7"],
     "dropped": [ALTER + "DROP a"],
     "constraints": [ALTER + "ALTER n SET NOT NULL, ADD UNIQUE (a), ALTER a TYPE VARCHAR"],
     "vacuumed": ["VACUUM FULL t"],

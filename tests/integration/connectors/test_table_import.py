@@ -135,7 +135,7 @@ def test_floats_keep_all_their_digits(cluster, url):
         f"INSERT INTO t VALUES {rows}",
     )
     copy(cluster, connectors.tables(url, "t"))
-    assert list(map(tuple, cluster.sql("SELECT * FROM t ORDER BY id"))) == [
+    assert list(map(tuple, cluster.sql("SELECT id, f, g, n FROM t ORDER BY id"))) == [
         (at, number, 19.99, None) for at, number in enumerate(numbers)
     ]
 

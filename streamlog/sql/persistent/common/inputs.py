@@ -19,7 +19,6 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.errors import SqlError
-from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.conversions import IGNORED, MISREAD, report_nulls
@@ -318,7 +317,7 @@ def flow_of(
     if side.is_table:
         app.program.table_topics.add(source.name)
         if side.keys.captured_table is not None:
-            stream = stream.process(_of_table(source.declared_name, side.keys.captured_table), value="bytes")
+            stream = stream.process(_of_table(side.keys.captured_table), value="bytes")
     moves = partitions not in (None, source.joined_partitions)
     converts = _needs_plain_keys(side, is_joined=key is not None) or (side.respells_keys and keeps)
     if converts or not keeps:
@@ -540,14 +539,13 @@ def _position(batch: Batch, index: int) -> provenance.Position:
     return columns.topic, columns.partition, columns.offsets[at]
 
 
-def _of_table(name: str, table: str) -> Callable[[Any], Any]:
+def _of_table(table: str) -> Callable[[Any], Any]:
     """Return a step that keeps the records of one captured table."""
     truncation = object_keys.truncation_of(table)
 
     @read_only
     def of_table(record: Any) -> Any:
         if record.key == truncation:
-            warn_of_truncation(f"table {name}")
             return None
         return (record.key, record.value) if object_keys.table_of(record.key) == table else None
 
