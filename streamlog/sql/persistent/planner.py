@@ -353,7 +353,7 @@ class Planner:
                     f"This query reads the current rows of {topic}. Its changes are FROM TOPIC '{topic}' in a pull "
                     f"query, and here the stream of CREATE STREAM changes WITH (kafka_topic='{topic}')"
                 )
-                yield replace(use, wants_rows=False, options=replace(use.options, follows_tables=False)), hint
+                yield replace(use, wants_rows=False), hint
                 break
         if use.options.follows_tables:
             hint = (
@@ -445,13 +445,28 @@ class Planner:
             if rules == KSQLDB:
                 message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
                 raise error_at(text, query.at, query.width, message)
-            nested = NestedQuery(
-                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters, use.key_forms
-            )
+            has_simple_form, replaces_simple = False, options.replaces_simple
             if use.is_new and not (is_nested or has_current_rows):
                 with suppress(SqlError):
                     flat = _as_flat(query, sides, parameters)
-                    nested.has_simple_form = JoinPlan(text, flat.joins, sides, parameters).obstacle is None
+                    has_simple_form = JoinPlan(text, flat.joins, sides, parameters).obstacle is None
+            if use.is_new:
+                was_simple = (
+                    use.has_default_rules
+                    if before is None
+                    else is_simple(before) or before.options.replaces_simple
+                )
+                replaces_simple = has_simple_form and was_simple
+            nested = NestedQuery(
+                self._cluster,
+                text,
+                query,
+                lambda node: by_name[node.name.upper()],
+                parameters,
+                use.key_forms,
+                replaces_simple,
+            )
+            nested.has_simple_form = has_simple_form
             return nested
 
         try:
@@ -461,15 +476,12 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
-        if isinstance(persistent, NestedQuery) and use.is_new:
-            is_single = has_current_rows and not (is_nested or query.joins)
-            persistent.has_simple_layout = use.has_default_rules and (is_single or persistent.has_simple_form)
-            if (
-                before is not None
-                and before.create
-                and (before.declared.key_column or before.declared.keys.columns)
-            ):
+        if isinstance(persistent, NestedQuery):
+            options = replace(options, replaces_simple=persistent.replaces_simple)
+            if before is not None and before.create and before.declared.key_column:
                 persistent.has_simple_layout = bool(before.declared.keys.columns)
+            elif use.has_default_rules and has_current_rows and not (is_nested or query.joins):
+                persistent.has_simple_layout = True
         persistent.options = replace(options, is_simple=isinstance(persistent, SimpleQuery))
         persistent.is_ksqldb = use.is_ksqldb
         persistent.respelled = respelled_sources(sides)

@@ -43,6 +43,7 @@ VIEWS = {
     "join by an array": f"SELECT ARRAY[u.age] AS ages, COUNT(*) AS n {JOINED.format('')} GROUP BY ARRAY[u.age]",
     "join as one group": f"SELECT SUM(u.age) AS total {JOINED.format('LEFT')}",
     "join with a time": f"SELECT u.city, MAX(o.rowtime) AS seen {JOINED.format('')} GROUP BY u.city",
+    "distinct join": f"SELECT DISTINCT u.city, o.cents {JOINED.format('')}",
     "join in order": "SELECT u.city, LATEST_BY_OFFSET(o.cents) AS last, EARLIEST_BY_OFFSET(o.who) AS first "
     f"{JOINED.format('LEFT')} GROUP BY u.city",
     "join on the key": "SELECT o.key, SUM(u.age) AS n FROM orders o LEFT JOIN users u ON o.key = u.key GROUP BY o.key",
@@ -210,6 +211,33 @@ def test_followed_join_keeps_the_order_of_offsets_across_a_restart(tmp_path):
                 start_ms - cents,
             )
             assert bag(cluster, "SELECT * FROM v") == {(city, cents, "ann"): 1}
+
+
+def test_followed_join_writes_a_rounded_average_as_a_number(cluster):
+    create_sources(cluster, "sql")
+    mean = "ROUND(AVG(CAST(o.cents AS DECIMAL(5, 2))), 1) AS mean"
+    cluster.sql(
+        f"CREATE TABLE v AS SELECT u.city, {mean} {JOINED.format('')} GROUP BY u.city; PAUSE v; RESUME v"
+    )
+    cluster.sql(
+        "INSERT INTO users VALUES ('ann', 'Oslo', 1); INSERT INTO orders VALUES ('1', 'ann', 2); SELECT * FROM v"
+    )
+    assert latest_records(cluster, "v") == {b"Oslo": b'{"mean":2.0}'}
+
+
+@pytest.mark.parametrize(
+    ("key", "where", "rows"),
+    [("who", "", None), ("who", "WHERE who IS NOT NULL", {}), ("COALESCE(who, '')", "", {"": 1})],
+)
+def test_null_group_does_not_fit_a_declared_topic(cluster, key, where, rows):
+    create_sources(cluster, "sql")
+    totals = cluster.declare_topic("totals", key=str, value=int, table=True, partitions=2)
+    cluster.sql(
+        f"CREATE TABLE totals AS SELECT {key} AS who, COUNT(*) AS value FROM orders {where} GROUP BY 1"
+    )
+    warnings = cluster.sql("INSERT INTO orders (cents) VALUES (1); SELECT * FROM totals").warnings
+    assert ["with COALESCE" in str(warning) for warning in warnings] == [True] * (rows is None)
+    assert dict(totals.items()) == (rows or {})
 
 
 def test_option_drops_the_null_group(cluster):

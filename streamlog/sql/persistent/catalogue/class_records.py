@@ -18,7 +18,7 @@ from streamlog.values.described_values import BINARY_FORMATS, readable
 from streamlog.values.descriptions import TEXT, Description
 from streamlog.values.exact_fits import key_test, value_test
 from streamlog.values.fitting import Fitted, RowFitter, way_to_write
-from streamlog.values.keys import text_of
+from streamlog.values.keys import NULL_KEY, text_of
 from streamlog.values.shapes import Misfit
 
 if TYPE_CHECKING:
@@ -92,6 +92,10 @@ class ClassRecords:
             self._load()  # A wider class may have been declared since the query started.
             if self.declarations != known:
                 return self._checked(fit, data)
+            if data == NULL_KEY:
+                raise SerializationError(
+                    "the group of NULL has no key in a declared topic; exclude it with WHERE, or name it with COALESCE"
+                ) from None
             raise SerializationError(f"{error}. {way_to_write(fit == self._fitted_key)}") from None
         return fitted.data
 

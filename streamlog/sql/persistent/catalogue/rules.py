@@ -27,6 +27,8 @@ class QueryOptions(msgspec.Struct, frozen=True):
     """Whether it has the simple planner if its form allows that. If None, its semantics and sources decide."""
     follows_tables: bool = False
     """Whether a join of a stream with any table follows the table's changes, instead of looking rows up."""
+    replaces_simple: bool = False
+    """Whether it is nested only to follow tables, and so writes its records as the simple planner would."""
     reads_tombstones: bool = False
     """Whether the simple planner takes a tombstone in a stream for a row of NULLs, as the nested one always does."""
 

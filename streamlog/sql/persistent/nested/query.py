@@ -61,9 +61,6 @@ class NestedQuery:
     has_simple_form = False
     departures: Sequence[str] = ()
 
-    has_simple_layout = False
-    """Whether its records are laid out like those of a simple query."""
-
     def __init__(
         self,
         cluster: Cluster,
@@ -72,12 +69,17 @@ class NestedQuery:
         side_of: Callable[[syntax.TableReference], QuerySource],
         parameters: Parameters,
         key_forms: KeyForms,
+        replaces_simple: bool,
     ) -> None:
         """Plan and validate the query. `side_of` resolves the name of a stream, table or topic.
+
+        For `replaces_simple`, see `QueryOptions`.
 
         Raises:
             SqlError: The query is invalid or cannot run continuously.
         """
+        self.replaces_simple = self.has_simple_layout = replaces_simple
+        """Whether it has the key columns of a simple query."""
         self.query = query = with_counts(text, query, parameters)
         self._step = step = StepContext(
             text, parameters, "", query.retention_ms, query.emit == "FINAL", key_forms
@@ -91,7 +93,7 @@ class NestedQuery:
                 f"a persistent or push query can have {PARTS_MAX} subqueries and joins; split it into several"
             )
             raise step.error(query, message)
-        nesting = QueryTranslator(text, parameters, side_of)
+        nesting = QueryTranslator(text, parameters, side_of, groups_distinct=replaces_simple)
         rows = nesting.statement(query)
         self.expansions = nesting.expansions
         self._partition_by = nesting.partition_by
@@ -162,7 +164,7 @@ class NestedQuery:
         types = [self.columns[name] for name in names]
         if is_table and len(names) == 1 and not (needs_key or self.has_simple_layout):
             return [], names[0] if types[0].name in _EXACT_KEYS and not types[0].may_have_fractions else None
-        is_array = self.has_simple_layout and len(names) > 1
+        is_array = self.replaces_simple and len(names) > 1
         return names if is_array or all(type.name in IN_KEYS for type in types) else [], None
 
     def keeps_keys(self, cluster: Cluster, target: Declaration) -> bool:
@@ -204,6 +206,15 @@ class NestedQuery:
         elif self._partition_by:
             stream = stream.rekey(rows.key(self._partition_by))
         selected = [for_type(values[column], target.types[column]) for column in target.value_names]
+        if self.replaces_simple:  # A rounded average of decimals is a number.
+            selected = [
+                syntax.Cast(value, syntax.Type("DOUBLE"))
+                if isinstance(value, syntax.Call)
+                and value.name == "ROUND"
+                and target.types[column].name == "DOUBLE"
+                else value
+                for column, value in zip(target.value_names, selected, strict=True)
+            ]
         results = stream.map(serialized(rows, selected, target, parameters), value="bytes")
         write_results(results, target, encodes_keys, sets_time=not inserts)
         choose_limits(app, self.query, self._sides, self.is_ksqldb, is_read=False)

@@ -91,8 +91,14 @@ class QueryTranslator:
     """
 
     def __init__(
-        self, text: str, parameters: Parameters, side_of: Callable[[syntax.TableReference], QuerySource]
+        self,
+        text: str,
+        parameters: Parameters,
+        side_of: Callable[[syntax.TableReference], QuerySource],
+        groups_distinct: bool,
     ) -> None:
+        """Prepare to translate. With `groups_distinct`, DISTINCT has the record keys of a GROUP BY of its columns."""
+        self._groups_distinct = groups_distinct
         self._text = text
         self._parameters = parameters
         self._side_of = side_of
@@ -145,7 +151,7 @@ class QueryTranslator:
             for item in selected
         ]
         values = [_resolved(plan.results, item.expression) for item in selected]
-        is_distinct = query.is_distinct and query.window is None
+        is_distinct = query.is_distinct and query.window is None and not self._groups_distinct
         if is_distinct:  # The plan groups by the selected expressions.
             values = [_resolved(plan.rows, group) for group in plan.groups]
         elif plan.is_grouped:
