@@ -7,7 +7,7 @@
     05.01.2026 10:00:01              01/05/26 10:00:01      the order of day, month and year must be known
 
 A timestamp with a UTC offset or an unambiguous zone abbreviation is converted to UTC. Any other is taken as
-written. Month names are English.
+written. The patterns only find the parts of a timestamp in a line, and `values.times` reads its date.
 """
 
 from __future__ import annotations
@@ -17,9 +17,8 @@ from collections.abc import Iterable
 from datetime import date, datetime, timedelta
 from typing import Final
 
-from streamlog.values.times import common_timestamp
+from streamlog.values.times import MONTH_ABBREVIATIONS, common_timestamp, parse_date
 
-_MONTH_NAMES: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _ZONE_HOURS: Final = {
     "Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "MSK": 3,
     "HKT": 8, "SGT": 8, "JST": 9, "KST": 9, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13,
@@ -29,7 +28,7 @@ _ZONE_HOURS: Final = {
 _AMBIGUOUS_ZONES: Final = ("CST", "CDT", "IST", "BST", "AST", "ADT")
 
 _WEEKDAY: Final = r"(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]{0,6},? )?"
-_MONTH: Final = rf"(?P<month>(?i:{'|'.join(_MONTH_NAMES)})[a-z]{{0,6}})"
+_MONTH: Final = rf"(?P<month>(?i:{'|'.join(MONTH_ABBREVIATIONS)})[a-z]{{0,6}})"
 _DAY: Final = r"(?P<day>\d\d?)"
 _YEAR: Final = r"(?P<year>(?:19|2\d)\d\d)"
 _CLOCK: Final = (
@@ -74,8 +73,6 @@ TIMESTAMP: Final = re.compile(
 _EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)
 _NUMERIC_DATE: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)[-/.](\d{4}|\d\d)(?!\d)", re.ASCII)
 _LEAP_YEARS_APART_MAX: Final = 8
-_FIRST_SHORT_YEAR: Final = 1969
-"""The earliest year that two digits can mean, as in POSIX."""
 ORDERS: Final = ("ymd", "dmy", "mdy")
 
 
@@ -145,13 +142,10 @@ def _differ_only_in_year(days: list[date]) -> bool:
 def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | None:
     if "numeric" in fields:
         day = _numeric_date(fields["numeric"], order)
+    elif fields.get("year"):
+        day = parse_date(f"{fields['year']}/{fields['month'][:3]}/{fields['day']}", "ymd")
     else:
-        name = fields["month"]
-        month = int(name) if name.isdecimal() else _MONTH_NAMES.index(name[:3].lower()) + 1
-        if fields.get("year"):
-            day = date(_full_year(fields["year"]), month, int(fields["day"]))
-        else:
-            day = _latest(month, int(fields["day"]), today + timedelta(days=1))
+        day = _latest(f"{fields['month'][:3]}/{fields['day']}", today + timedelta(days=1))
     if day is None:
         return None
     hour = int(fields["hour"])
@@ -177,28 +171,15 @@ def _in_order(text: str, order: str) -> date | None:
     first, separator, second, third = found.groups()
     if (separator == "." and order == "mdy") or (order == "ymd" and len(first) == 1):
         return None
-    fields = dict(zip(order, (first, second, third), strict=True))
-    try:
-        return date(_full_year(fields["y"]), int(fields["m"]), int(fields["d"]))
-    except ValueError:
-        return None
+    return parse_date(f"{first}/{second}/{third}", order)
 
 
-def _latest(month: int, day: int, limit: date) -> date | None:
+def _latest(month_and_day: str, limit: date) -> date | None:
     """Return the last date with this month and day that is not after `limit`."""
-    for year in range(limit.year, limit.year - _LEAP_YEARS_APART_MAX - 1, -1):
-        try:
-            found = date(year, month, day)
-        except ValueError:
-            continue
-        if found <= limit:
-            return found
-    return None
-
-
-def _full_year(digits: str) -> int:
-    year = int(digits)
-    return year if len(digits) > 2 else _FIRST_SHORT_YEAR + (year - _FIRST_SHORT_YEAR) % 100
+    days = (
+        parse_date(f"{limit.year - back}/{month_and_day}", "") for back in range(_LEAP_YEARS_APART_MAX + 1)
+    )
+    return next((day for day in days if day is not None and day <= limit), None)
 
 
 def _micros(fraction: str) -> int:

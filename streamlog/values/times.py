@@ -20,6 +20,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 CHARACTERS_MAX: Final = 100
 
 _NAMES: Final = "january february march april may june july august september october november december"
+MONTH_ABBREVIATIONS: Final = tuple(name[:3] for name in _NAMES.split())
 _MONTHS: Final = {
     "sept": 9,
     **{name[:size]: number for number, name in enumerate(_NAMES.split(), 1) for size in (3, None)},
