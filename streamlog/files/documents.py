@@ -68,8 +68,12 @@ def split_documents(content: bytes, is_final: bool, items: str | None = None) ->
     start = line = 0
     while start < len(text):
         end = text.find("\n", start) + 1 or len(text)
+        if items is None and text[start] == "{" and _is_strict_json(document := content[start:end].rstrip()):
+            found.append((line, 0, document))  # the fast path, for JSON Lines
+            start, line = end, line + 1
+            continue
         try:
-            spans = [(start, end)] if _is_strict_json(content[start:end]) else _spans(text, start, end)
+            spans = _spans(text, start, end)
         except JSONDecodeError as error:
             position = error.pos + (0 if error.doc is text else start)
             if position >= whole_size and not is_final:

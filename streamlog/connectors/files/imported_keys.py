@@ -7,7 +7,7 @@ which also has the keys of the run. So the result is exact, and needs no more me
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from itertools import groupby, repeat
 from typing import TYPE_CHECKING, Final
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 SEARCHES_MAX: Final = 4
 """The number of batches for which the topic is searched before its keys are copied."""
-_PARAMETERS_MAX: Final = 900
+_PARAMETERS_MAX: Final = 500
 
 
 class ImportedKeys:
@@ -49,10 +49,13 @@ class ImportedKeys:
         self._paths.append(path)
         return len(self._paths) - 1
 
-    def add(self, file: int, keys: Collection[bytes]) -> bool:
+    def add(self, file: int, keys: list[bytes]) -> bool:
         """Add the next keys of a file. Return False if it repeats one."""
-        added = self.database.executemany("INSERT OR IGNORE INTO keys VALUES (?, ?)", zip(keys, repeat(file)))
-        return added.rowcount == len(keys) or not keys
+        added = 0
+        for some in _parts_of(keys):  # this is several times faster than `executemany`
+            rows = ",".join([f"(?,{file})"] * len(some))
+            added += self.database.execute(f"INSERT OR IGNORE INTO keys VALUES {rows}", some).rowcount
+        return added == len(keys)
 
     def find(self, file: int, keys: list[bytes]) -> list[tuple[bytes, bytes | None]]:
         """Return those of the keys that other files have, each with the path of such a file."""
@@ -64,8 +67,7 @@ class ImportedKeys:
             ):
                 self._load()
         found = []
-        for start in range(0, len(keys) if len(self._paths) > 1 else 0, _PARAMETERS_MAX):
-            some = keys[start : start + _PARAMETERS_MAX]
+        for some in _parts_of(keys) if len(self._paths) > 1 else ():
             query = f"SELECT key, file FROM keys WHERE file <> ? AND key IN ({','.join('?' * len(some))})"
             found += [(key, self._paths[other]) for key, other in self.database.execute(query, [file, *some])]
         return found
@@ -92,3 +94,8 @@ class ImportedKeys:
     def _parts(self, *fields: str) -> Iterator[Columns]:
         with closing(LogFollower(self._cluster, self._topic)) as follower:
             yield from follower.read_spans(self._unloaded, frozenset(fields))
+
+
+def _parts_of(keys: list[bytes]) -> Iterator[list[bytes]]:
+    """Divide keys into the parameters of several statements."""
+    return (keys[start : start + _PARAMETERS_MAX] for start in range(0, len(keys), _PARAMETERS_MAX))
