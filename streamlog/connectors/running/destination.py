@@ -16,23 +16,22 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import (
     declaration_of,
     declarations_of,
     describe,
-    description_of,
     descriptions_of,
     source_tables_of,
     store_source_tables,
 )
 from streamlog.client.reading.newest_record import newest_record
 from streamlog.client.reading.stored_keys import stored_keys
+from streamlog.client.services.internals import backend_of
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
-from streamlog.errors import ConnectorError, StreamlogError
+from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
 from streamlog.files.source_tables import SourceTable
 from streamlog.values.descriptions import FILES, Description, Encoding
@@ -63,7 +62,7 @@ class Destination:
         identity: The ID after which the source names external state; see `positions.identity_of`.
         is_transformed: Whether a user's function may change the records, so that the source cannot describe them.
         converts_keys: Whether even stored keys get the spelling of a declared topic; see `positions.CHECKED`.
-        misfits: The rows that a source which converts them itself has rejected since its last batch. It is None
+        misfits: The rows that the source itself has rejected since its last batch. It is None
             unless the error policy skips such rows.
     """
 
@@ -126,16 +125,17 @@ class Destination:
         return rows is not None and rows.holds_rows
 
     def open_table(self, name: str) -> str:
-        """Create or check a topic that must keep all rows of a table, and return its ID."""
+        """Create a topic that keeps all rows of a table, or remove a retention that no user has set. Return its ID."""
         create_topic(self.cluster, name, TABLE_TOPIC)
         topic = self.cluster.topic(name)
         config = topic.config
         expires = "delete" in config.get("cleanup.policy", "") and config.get("retention.ms", "-1") != "-1"
-        if expires and "retention.ms" not in topic.config_overrides:
-            message = (
-                f"it holds the rows of a table, which expire after retention.ms={config['retention.ms']}"
-            )
-            pitfalls.warn("imported-rows-expire", f"topic {name!r}", message, count=0)
+        if (
+            expires
+            and "retention.ms" not in topic.config_overrides
+            and not backend_of(self.cluster).config.has_retention
+        ):
+            topic.alter_config(TABLE_TOPIC)
         return topic.topic_id
 
     def describe(
@@ -173,16 +173,6 @@ class Destination:
         """Return whether the topic's records are the unchanged rows of this source, as far as that is described."""
         descriptions = descriptions_of(self.cluster, self.topic)
         return not self.is_transformed and sum(bool(description.source) for description in descriptions) == 1
-
-    def has_known_kind(self, topic: str) -> bool:
-        """Return whether a description or a SQL definition states that a topic is a table or a stream."""
-        described = description_of(self.cluster, topic)
-        if described is not None and described.kind is not None:
-            return True
-        with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
-            declared = [*self.cluster.sql("SHOW TABLES"), *self.cluster.sql("SHOW STREAMS")]
-            return any(row["topic"] == topic for row in declared)
-        return False
 
     def written_columns(self) -> set[str]:
         """Return the fields of the topic's newest row, or none if they may not be the columns of the source."""

@@ -6,12 +6,6 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
-        "imported-rows-expire",
-        "A table is copied to an existing topic with the default retention, so later readers miss the rows that "
-        "have not changed.",
-        "Set the topic's `retention.ms`, to -1 to keep all rows, or set `cleanup.policy=compact`.",
-    ),
-    Pitfall(
         "cdc-slot-unlimited",
         "A new replication slot makes PostgreSQL retain WAL without limit while its connector is not running.",
         "Set `max_slot_wal_keep_size`, and run `streamlog connect delete NAME` when you no longer need the "
@@ -22,11 +16,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A polling source holds back new rows, because an open PostgreSQL transaction may still add earlier ones.",
         "Commit or roll back that transaction. The next poll or run then copies the rows. With the privilege "
         "`pg_read_all_stats`, the source does not wait for transactions that began after those rows.",
-    ),
-    Pitfall(
-        "import-keeps-old-rows",
-        "The topic keeps the updated or deleted rows of an imported file, or of a table without a primary key.",
-        "Delete the topic and its copies, and import the table again, preferably with a primary key.",
     ),
     Pitfall(
         "imported-table-missing",

@@ -9,6 +9,8 @@ from decimal import Decimal
 import pytest
 
 from streamlog import Record, connectors
+from streamlog.client.declarations.default_retention import FROM_KAFKA_CLIENT
+from streamlog.client.services.internals import backend_of
 from streamlog.connectors.databases import imported_rows, source_dialects, table_source
 from streamlog.connectors.settings import endpoints
 from streamlog.errors import ConfigError, ConnectorError
@@ -216,13 +218,16 @@ def test_missing_table_and_taken_topic_are_rejected(cluster, url):
         load(cluster, url, table="songs")
 
 
-@pytest.mark.parametrize("config", [{}, {"retention_ms": 10**9}, {"cleanup_policy": "compact"}])
-def test_only_default_retention_is_reported(cluster, url, caplog, config):
-    cluster.alter_config({"log.retention.ms": "7d"})
-    cluster.create_topic("t", **config)
+@pytest.mark.parametrize("chosen", [None, "topic", "directory"])
+def test_import_removes_only_a_retention_that_no_user_has_set(cluster, url, chosen):
+    if chosen == "directory":
+        cluster.alter_config({"log.retention.ms": 10**9})
+    cluster.create_topic("t", 2, config={"retention.ms": 10**9} if chosen == "topic" else {})
+    backend_of(cluster).alter_topic("t", {FROM_KAFKA_CLIENT: "true"})
+    assert cluster.topic("t").config["retention.ms"] != "-1"
     run(url, "CREATE TABLE t (n INT PRIMARY KEY)")
     load(cluster, url)
-    assert ("imported-rows-expire" in caplog.text) == (not config)
+    assert int(cluster.topic("t").config["retention.ms"]) == (10**9 if chosen else -1)
 
 
 @pytest.mark.parametrize("rows", [0, 1])
