@@ -61,3 +61,9 @@ class ProgramBuilder(Program):
         """Group a stream or table by `key`, or by the record key if that is None."""
         key_format.compare()
         return Grouped(of, key, key_format)
+
+    def check_key_field(self, store: str, field: str) -> None:
+        """Handle a field of the computed keys that a store's keys lack. Steps cannot import `deployment`."""
+        from streamlog.streams.deployment.key_fields import check_key_field
+
+        check_key_field(self, store, field)

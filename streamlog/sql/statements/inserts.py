@@ -33,7 +33,7 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_
 from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
-from streamlog.sql.persistent.declared_targets import declared_target, implicit_target
+from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target, implicit_target
 from streamlog.sql.persistent.edits.replacement import split_decision
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -177,7 +177,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     """Execute INSERT INTO ... SELECT, starting a persistent query that fills an existing stream or table."""
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)
-    implicit, create_target = implicit_target(context, text, made), None
+    implicit = implicit_target(context, text, made)
     if implicit is None:
         target = find_written(context, text, made, made.name)
     else:
@@ -189,30 +189,9 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         warn_if_different(named, made.text, _EDIT_REMEDY)
         return _existing(context, named)
     values = list(parameters[part.parameters])
-    (query,) = parse(made.text)
-    assert isinstance(query, syntax.Query)
     rules, options = split_rules(text, made, made.options)
-    fills_table = implicit is not None and implicit.is_table
-    plan = partial(
-        context.planner.persistent_query,
-        made.text,
-        query,
-        values,
-        None,
-        target.kind,
-        fills_table=fills_table,
-        is_insert=True,
-    )
-    persistent = plan(rules)
-    if implicit is not None:
-        is_table = fills_table and persistent.is_table  # The records of a stream replace rows by their keys.
-        persistent = implicit.keyed_query(plan, rules) if is_table else persistent
-        keys = (
-            persistent.keys(context.cluster)
-            if isinstance(persistent, SimpleQuery)
-            else persistent.key_columns
-        )
-        create_target = implicit.for_query(persistent.columns, is_table, keys if is_table else ())
+    persistent, create_target = _planned(context, made, values, rules, target, implicit)
+    if create_target is not None:
         target = replace(declared_in(create_target), name=target.name)
     _check_result(context, text, made, persistent, target)
     refuse_loop(context, text, made, target.topic, persistent)
@@ -222,13 +201,9 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     decision, options = split_decision(text, made, options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
-    if (
-        query_id is None
-        and made.if_not_exists
-        and (same := _same_query(context, target.name, query_text, values))
-    ):
-        return _existing(context, same)
     if query_id is None:
+        if made.if_not_exists and (same := _same_query(context, target.name, query_text, values)):
+            return _existing(context, same)
         _check_not_repeated(context, text, made, name, persistent.is_ksqldb)
     if (declared := implicit or declared_target(context, text, made, target.topic)) is not None:
         target = replace(target, target_class=declared.target_class(target))
@@ -255,6 +230,29 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")
+
+
+def _planned(
+    context: Context,
+    made: syntax.InsertQuery,
+    values: list[Any],
+    rules: str | None,
+    target: Declaration,
+    implicit: DeclaredTarget | None,
+) -> tuple[Continuous, str | None]:
+    """Return the plan of an INSERT's query and, for a declared topic, the CREATE statement that it implies."""
+    (query,) = parse(made.text)
+    assert isinstance(query, syntax.Query)
+    fills_table = implicit is not None and implicit.is_table
+    arguments = made.text, query, values, None, target.kind
+    plan = partial(context.planner.persistent_query, *arguments, fills_table=fills_table, is_insert=True)
+    persistent = plan(rules)
+    if implicit is None:
+        return persistent, None
+    is_table = fills_table and persistent.is_table  # The records of a stream replace rows by their keys.
+    persistent = implicit.keyed_query(plan, rules) if is_table else persistent
+    keys = persistent.keys(context.cluster) if isinstance(persistent, SimpleQuery) else persistent.key_columns
+    return persistent, implicit.for_query(persistent.columns, is_table, keys if is_table else ())
 
 
 def _check_result(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
-from streamlog.errors import TopologyChangedError
+from streamlog.errors import AuthorizationError, TopologyChangedError
 from streamlog.record import Record
 from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.incomplete_windows import Cutoff, window_start
@@ -142,7 +142,11 @@ class Publication:
                 cutoff = cutoff._replace(end_ms=-1)  # only a key can show that such a row belongs to a window
             is_shared = repr(topic) in shared
             may_delete = self._deletion_rule(topic, manifest, stores, is_shared)
-            records, has_stale = self._corrections(topic, may_delete, cutoff)
+            try:
+                records, has_stale = self._corrections(topic, may_delete, cutoff)
+            except AuthorizationError:
+                self.uncorrected[repr(topic)] = "the application may not read it"
+                continue
             # A key that the old stores lack is another program's, unless the keys change on their way.
             converts_keys = any(sink.key_format and sink.key_format.is_binary for sink in sinks)
             has_stale = has_stale and (

@@ -175,13 +175,12 @@ class TableOutputs:
                         records.setdefault(record.topic, {})[record.key] = record
             create(set(records))
             for topic, results in records.items():
-                written = {}
-                with suppress(AuthorizationError):  # the application may only write to it
+                with suppress(AuthorizationError):  # an application that may only write to it writes all rows
                     written = latest_rows(cluster, topic)
-                differing = (
-                    each for key, each in results.items() if each.value != written.get(key, (None,))[0]
-                )
-                send_records(cluster, differing)
+                    results = {
+                        key: new for key, new in results.items() if new.value != written.get(key, (None,))[0]
+                    }
+                send_records(cluster, results.values())
         self.outdated = {}
         self.record()
 

@@ -237,7 +237,6 @@ def rebuild(
     cluster = program.cluster
     subject = f"store {stores[0]!r}" if stores else program.subject
     deployment = _prepare_rebuild(program, cluster)
-    parts = deployment.parts
     names, joined = _rebuilt_with_new_inputs(program, deployment, stores)
     names = sorted(stores) if is_alone else names
     lasts = [program.topology.stores[name][1] for name in names]
@@ -247,8 +246,7 @@ def rebuild(
     _check_input(program, deployment, subject, stores, [*lasts, *sinks])
     if process_waiting(program, deployment, lasts, sinks):
         deployment = deployment_of(program, cluster)
-    facts = deployment.facts
-    committed = facts.committed
+    parts, facts, committed = deployment.parts, deployment.facts, deployment.facts.committed
     manifest = known_manifest(parts, facts)
     ends = end_offsets(cluster, joined)
     changes = rebuild_changes(parts, facts)
@@ -277,14 +275,7 @@ def rebuild(
     cutoffs = find_cutoffs(program, parts, manifest, names, changes)
     backfills.save()
     make_computed_outputs(program, cluster, engine.plans, set(publication.writers))
-    if (
-        not program.hooks.owns_outputs
-    ):  # SQL's `Replacement` does this, because it knows the query's own table
-        note_outdated(program, cluster, names)
-    publication.write(manifest, cutoffs)
-    note_published(program, () if cutoffs else publication.writers)
-    deployment.outputs.record_rebuilt(names, sinks)
-    manifest.outputs.update((name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks))
+    _publish(program, deployment, publication, manifest, names, cutoffs)
     offsets = corrected_times(program, again)
     times = {
         name: keep_closed(program, parts, name, graces.get(name), cutoffs.get(name), offsets)
@@ -302,6 +293,26 @@ def rebuild(
     _delete(again, cluster, part.stores)
     _report(program, names, publication)
     return not cutoffs
+
+
+def _publish(
+    program: RunnableProgram,
+    deployment: Deployment,
+    publication: Publication,
+    manifest: Manifest,
+    stores: list[str],
+    cutoffs: Mapping[str, Cutoff],
+) -> None:
+    """Correct the outputs of rebuilt stores, and record which outputs agree with them."""
+    if (
+        not program.hooks.owns_outputs
+    ):  # SQL's `Replacement` does this, because it knows the query's own table
+        note_outdated(program, program.cluster, stores)
+    publication.write(manifest, cutoffs)
+    note_published(program, () if cutoffs else publication.writers)
+    deployment.outputs.record_rebuilt(stores, publication.sinks)
+    outputs = deployment.parts.outputs
+    manifest.outputs.update((name, outputs[name]) for name in outputs.keys() & map(repr, publication.sinks))
 
 
 def _report(program: RunnableProgram, stores: list[str], publication: Publication) -> None:

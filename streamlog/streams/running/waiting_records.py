@@ -62,7 +62,7 @@ def process_waiting(
     cluster, nodes, committed = program.cluster, program.topology.nodes, deployment.facts.committed
     children = children_of(nodes).__getitem__
     moves = [node for node in upstream_of([*rebuilt, *published]) if isinstance(node, RepartitionNode)]
-    waiting = [
+    waiting: list[Node] = [
         move
         for move in moves
         if any(count_records(cluster, topic, committed) for topic in waiting_ends(program, [move], committed))

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streamlog.streams.deployment.key_fields import check_key_field
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.key_quotes import KeyQuotes
 from streamlog.streams.rows.topology import (
@@ -67,7 +66,7 @@ def add_aggregation(
         key_format.key_shape = partial(key_shape, key, of.value_format)
         key_format.key_type = partial(result_type, key.given, of)
     store_spec = StoreSpec(name, format, key_format, windows)
-    on_key_field = partial(check_key_field, program, name)
+    on_key_field = partial(program.check_key_field, name)
     spec = AggregationSpec(
         aggregates, key, late, store_spec, start, counter, key_format.numbers, on_key_field
     )

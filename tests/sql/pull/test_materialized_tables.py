@@ -193,10 +193,10 @@ def test_volatile_results_are_not_computed_again(call):
         assert cluster.sql("SELECT x FROM t")[0].x == cluster.sql("SELECT x, rowtime FROM t")[0].x
 
 
-def test_replacing_a_query_warns_of_its_earlier_results(caplog):
+def test_replacing_a_query_with_other_parameters_rebuilds_it():
     create = "CREATE OR REPLACE TABLE t AS SELECT k, SUM(n) * ? AS n FROM s GROUP BY k"
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (k STRING, n INT) WITH (partitions=2); INSERT INTO s VALUES ('a', 1)")
-        for factor, warnings in ((1, 0), (1, 0), (100, 1), (100, 1)):
+        for factor in (1, 1, 100, 100):
             cluster.sql(create, factor)
-            assert caplog.text.count("keeps the rows of its earlier query") == warnings
+            assert cluster.sql("SELECT n FROM t")[0].n == factor

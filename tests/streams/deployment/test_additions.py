@@ -1,5 +1,6 @@
 """A start computes the stores, aggregates and outputs that an edit has added or changed, or it refuses."""
 
+import asyncio
 import re
 import subprocess
 import sys
@@ -199,6 +200,33 @@ def test_an_interrupted_start_is_repeated(cluster, monkeypatch, target):
         patch.setattr(*target, lambda *_: 1 / 0)
         run(cluster, both)
     run(cluster, both)
+    assert latest(cluster, "sums") == by_city(ORDERS) and latest(cluster, "seen") == dict.fromkeys(KEYS, 3)
+
+
+@pytest.mark.parametrize("route", ["with", "async with"])
+def test_a_background_run_computes_additions(cluster, route):
+    def ready():
+        return dict(app.store("sums").items()), latest(cluster, "sums")
+
+    async def in_loop():
+        async with app:
+            return ready()
+
+    run(cluster, counting)
+    app = version(cluster, counting, summing)
+    if route == "with":
+        with app:
+            found = ready()
+    else:
+        found = asyncio.run(in_loop())
+    assert found == (by_city(ORDERS),) * 2
+
+
+def test_additions_are_computed_through_the_kafka_protocol(cluster):
+    pytest.importorskip("confluent_kafka")
+    with cluster.listen() as listener, streamlog.connect(f"kafka://{listener.bootstrap_servers}") as remote:
+        run(remote, counting)
+        run(remote, summing, lambda app, orders: orders.group_by_key().count("seen").to("seen"))
     assert latest(cluster, "sums") == by_city(ORDERS) and latest(cluster, "seen") == dict.fromkeys(KEYS, 3)
 
 

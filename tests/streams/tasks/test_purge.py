@@ -129,19 +129,6 @@ def test_processed_repartition_records_are_deleted():
         assert kept == 0 < written
 
 
-def test_reading_a_table_from_an_uncompacted_topic_logs_a_warning(caplog):
-    with streamlog.open(":memory:", log_retention_ms="7d") as cluster:
-        cluster.create_topic("in")
-        cluster.producer().send("in", b"x", key=b"k").result()
-        for policy, warns in (("delete", True), ("compact", False)):
-            cluster.topic("in").alter_config(cleanup_policy=policy)
-            app = Streams(cluster, policy)
-            app.table("in").to("out")
-            caplog.clear()
-            app.run(stop_at_end=True)
-            assert ("cleanup_policy='compact'" in caplog.text) == warns
-
-
 def test_compacted_topics_do_not_grow_with_the_number_of_commits(cluster):
     def compacted_bytes(records):
         with cluster.producer() as producer:

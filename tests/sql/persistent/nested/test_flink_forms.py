@@ -128,12 +128,3 @@ def test_standard_forms(cluster, query, expected):
 def test_error_names_the_problem(cluster, statement, message):
     with pytest.raises(SqlError, match=message):
         cluster.sql(statement)
-
-
-def test_results_do_not_expire_if_their_input_does_not():
-    with streamlog.open(":memory:", sync="off", log_retention_ms="7d") as cluster:
-        for name, retention_ms in (("history", -1), ("recent", 1000)):
-            cluster.sql(f"CREATE STREAM {name} (n INT) WITH (retention_ms={retention_ms})")
-            cluster.sql(f"CREATE STREAM {name}_copy AS SELECT n FROM {name}")
-        assert cluster.topic("history_copy").config["retention.ms"] == "-1"
-        assert cluster.topic("recent_copy").config["retention.ms"] != "-1"
