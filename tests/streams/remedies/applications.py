@@ -425,7 +425,7 @@ def retention(shop):
     assert start_over(shop, joining("global_table")) == totals(shop.sales)
 
 
-@follows(ways="lag accept table")
+@follows("Keep them for longer than the longest pause", ways="lag accept table")
 def compacted_stream(shop, way):
     def pause(build=summing, store="totals"):
         for _ in range(5):

@@ -135,7 +135,13 @@ def terminated_stream_replaced(shop):
     check_stream(shop, shop.remaining)
 
 
-@follows("already exists; DROP it first", "so add DELETE TOPIC", "without them, run DROP", expires=True)
+@follows(
+    "already exists; DROP it first",
+    "so add DELETE TOPIC",
+    "without them, run DROP",
+    "to keep them, add WITH",
+    expires=True,
+)
 def stream_recreated(shop):
     create = f"CREATE STREAM copy WITH (kafka_topic='copies') AS {COPY}"
     start(shop, create, "copy")
