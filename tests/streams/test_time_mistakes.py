@@ -115,6 +115,14 @@ def test_pull_query_needs_a_valid_time_only_if_it_uses_it(cluster, source, time)
         cluster.sql("SELECT MAX(rowtime) FROM charges")
 
 
+def test_tombstone_of_a_stream_needs_no_time(cluster):
+    write(cluster, AWARE)
+    with cluster.producer() as producer:
+        producer.send("charges", None, key=b"gone")
+    cluster.sql("CREATE STREAM charges WITH (timestamp='at')")
+    assert cluster.sql("SELECT SUM(kwh) FROM charges WHERE rowtime > 0")[0][0] == 107
+
+
 def test_bounds_of_zoned_windows_are_not_read_as_utc_days(cluster):
     write(cluster, AWARE)
     cluster.sql(

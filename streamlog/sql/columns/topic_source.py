@@ -817,8 +817,11 @@ class TopicSource:
             part = part if keeps_timestamps else replace(part, timestamps=times)
             if None in times:
                 invalid = [index for index, time in enumerate(times) if time is None]
-                if not skips:
-                    self._check_time(name, part, invalid[0], given)
+                # A tombstone in a stream is no event.
+                if not skips and (
+                    events := [index for index in invalid if (part.values or [])[index] is not None]
+                ):
+                    self._check_time(name, part, events[0], given)
                 self._report(part, f"the timestamp column {name} (the records are skipped)", invalid, given)
                 part = selected_records(part, [time is not None for time in times])
             if len(part):
