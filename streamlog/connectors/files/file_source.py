@@ -690,7 +690,7 @@ class FileSource(Source):
         segment = segment._replace(records=records)
         if options.key and (keyless := [record for record in records if record.key is None]):
             problem = f"no value for the key {', '.join(options.key)}"
-            if keys and keys.is_table:
+            if keys and keys.needs_keys(records):
                 for record in keyless:
                     reject(
                         segment.origin(record),

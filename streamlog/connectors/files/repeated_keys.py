@@ -72,6 +72,15 @@ class RepeatedKeys:
         """Whether each key has one current row."""
         return (self._declared_kind or self.rows.kind) == TABLE
 
+    def needs_keys(self, records: list[Record]) -> bool:
+        """Return whether the topic is a table or becomes one with these records, so that it would omit keyless ones."""
+        keys = [record.key for record in records if record.key is not None]
+        return self.is_table or (self._becomes_table() and len(set(keys)) == len(keys))
+
+    def _becomes_table(self) -> bool:
+        is_open = self._is_append and self.rows.key_use == UNIQUE and not self.rows.kind
+        return is_open and self._declared_kind != EVENTS
+
     def close(self) -> None:
         """Delete the temporary copy of the keys."""
         if self._keys is not None:
@@ -116,19 +125,21 @@ class RepeatedKeys:
         }
         outdated = {key for key, other in found if other in later}
         with imported.database:
-            is_unique = imported.add(file, keys) and all(record.key is not None for record in records)
+            is_unique = imported.add(file, keys)
             if is_unique and (outdated or (found and (is_resumed or not may_repeat))):
                 is_unique = self._is_unique(name, all_records)
             if not is_unique and (self.rows.key_use or not self.rows.kind):
                 self._describe(key_use=REPEATED, kind=None, has_row_keys=False)
-            elif (
-                self._is_append
-                and self.rows.key_use == UNIQUE
-                and not (self.rows.kind or self._declared_kind == EVENTS)
-            ):
+            elif self._becomes_table():
                 self._describe(kind=TABLE)
             elif (outdated or (found and not may_repeat)) and not (self._declared_kind or self.rows.kind):
                 raise self._error(*found[0])
+        if (
+            self.rows.key_use == UNIQUE
+            and not self.rows.kind
+            and any(record.key is None for record in records)
+        ):
+            self._describe(key_use="")  # a table would omit these rows
         if outdated and self.is_table:
             return [record for record, key in zip(records, stored_keys, strict=True) if key not in outdated]
         return records

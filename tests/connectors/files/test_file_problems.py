@@ -14,11 +14,12 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.files import file_content, file_source
+from streamlog.connectors.files import file_content, file_reader, file_source
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.running.positions import Positions
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import values
+from tests.support import waiting
 
 FEBRUARY = datetime(2026, 2, 1, tzinfo=timezone.utc).timestamp()
 
@@ -68,6 +69,27 @@ def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: fl
     assert copy() == ([], [reason])
     save("a.gz", compressed)
     assert copy() == ([b"old"], [])
+
+
+def test_following_source_copies_other_files_and_then_a_repaired_one(cluster) -> None:
+    save("a.jsonl", b'{"n":1}\n{"n":2,}\n{"n":3}\n')
+    with connectors.Worker(cluster) as worker:
+        worker.source("logs", connectors.files("logs", format="json"), to="t")
+        waiting.until(lambda: worker.status()[0].details)
+        save("b.jsonl", b'{"n":4}\n')
+        waiting.until(lambda: worker.copied == 1)
+        save("a.jsonl", b'{"n":1}\n{"n":2}\n{"n":3}\n')
+        waiting.until(lambda: worker.copied == 4 and not worker.status()[0].details)
+    assert [json.loads(value)["n"] for value in values(cluster, "t")] == [4, 1, 2, 3]
+
+
+def test_file_with_only_rejected_rows_is_read_to_its_end(cluster, copy, monkeypatch) -> None:
+    monkeypatch.setattr(file_reader, "CHUNK_BYTES", 64)
+    monkeypatch.setattr(file_source, "CHUNK_BYTES", 64)
+    save("a.jsonl", b"not a document\n" * 20 + b"{}\n")
+    source = connectors.files("logs", format="json")
+    assert copy(source, errors_deadletterqueue_topic_name="bad") == ([b"{}"], [])
+    assert len(values(cluster, "bad")) == 20
 
 
 def test_unreadable_file_is_retried_while_following(monkeypatch: pytest.MonkeyPatch) -> None:

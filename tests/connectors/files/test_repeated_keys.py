@@ -139,14 +139,26 @@ def test_rewritten_file_of_a_table_stops_only_if_it_lacks_a_row(cluster):
     assert rows(cluster) == "a2 b2 c2"
 
 
-def test_row_of_a_table_needs_a_key(cluster):
-    deliver("first", "a", 1)
-    run(cluster, append=True)
+@pytest.mark.parametrize("is_first", [False, True])
+def test_row_of_a_table_needs_a_key(cluster, is_first):
+    if not is_first:
+        deliver("first", "a", 1)
+        run(cluster, append=True)
     deliver("second", " b", 2)
     with pytest.raises(ConnectorError, match="no value for the key sku"):
         run(cluster, append=True)
     importing.copy(cluster, source(append=True), errors_tolerance="all")
-    assert rows(cluster) == "a1 b2"
+    assert rows(cluster) == ("b2" if is_first else "a1 b2")
+
+
+def test_topic_with_keyless_rows_still_stops_at_a_repeated_key_and_keeps_them(cluster):
+    deliver("first", "a ", 1)
+    run(cluster)
+    deliver("second", "a", 2)
+    with pytest.raises(ConnectorError, match="CREATE TABLE"):
+        run(cluster)
+    run(cluster, append=True)
+    assert rows(cluster) == "None1 a1 a2"
 
 
 def test_topic_that_was_filled_without_key_use_keeps_its_meaning(cluster):
