@@ -171,9 +171,9 @@ def _copied(source: FileSource, cluster: Cluster) -> Topic:
         worker.source("records", source, to="records", errors_retry_timeout=0)
         worker.end()
         _wait_for_copy(worker, cluster)
+        if source.skipped:
+            raise BenchmarkError(f"cannot read all of the input: {'; '.join(source.details()['skipped'])}")
         worker.check()
-    if source.skipped:
-        raise BenchmarkError(f"cannot read all of the input: {'; '.join(source.details()['skipped'])}")
     return cluster.topic("records")
 
 

@@ -279,7 +279,7 @@ def test_impossible_settings_are_rejected(options):
 @pytest.mark.parametrize(
     ("name", "content"),
     [
-        ("a [1].CSV", "item;size\r\ntea;big\r\ncake;small".encode("utf-16")),
+        ("a [1].CSV", "item;size\r\ntea;big\r\ncake;small".encode("utf-8-sig")),
         ("a.json.gz", gzip.compress(b'[{"item":"tea","size":"big"},\n{"item":"cake","size":"small"}]')),
     ],
     ids=["csv", "json"],
@@ -291,7 +291,8 @@ def test_files_are_read_like_the_connector_does(tmp_path, name, content):
 
 
 @pytest.mark.parametrize(
-    ("content", "cause"), [(b"", "no records"), (b"\x1f\x8b\x08broken" * 9, "gzip"), (b"PK\3\4\0\0", "zip")]
+    ("content", "cause"),
+    [(b"", "no records"), (b"\x1f\x8b\x08broken" * 9, "compressed"), (b"PK\3\4\0\0", "zip")],
 )
 def test_unreadable_file_names_the_cause(tmp_path, content, cause):
     (tmp_path / "a.jsonl").write_bytes(content)

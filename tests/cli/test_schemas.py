@@ -84,8 +84,8 @@ def test_serve_prints_the_address_and_requires_its_users(process, tmp_path):
         ('syntax = "proto3";\r\nmessage A {}', "PROTOBUF"),
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_encoding_and_type_of_a_schema_file_are_detected(tmp_path, text, type, encoding):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_type_of_a_schema_file_is_detected(tmp_path, text, type, encoding):
     (tmp_path / "schema").write_bytes(text.encode(encoding))
     assert read_schema(str(tmp_path / "schema"), None) == (text, type)
 

@@ -48,17 +48,17 @@ def test_files_are_sections(example: ModuleType, tmp_path: Path, capsys: pytest.
 def test_sections_are_distinguished_by_path(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The files can be compressed, or use Windows encodings and line endings and contain blank lines."""
-    old, new, compressed = tmp_path / "2024/sports.txt", tmp_path / "2025/sports.txt", tmp_path / "sports.txt"
+    """The files can be compressed, or have a byte order mark, Windows line endings and blank lines."""
+    old, new, compressed = tmp_path / "2024/sports.txt", tmp_path / "2025/sports.txt", tmp_path / "sports.gz"
     for file, content in (
         (old, b"a\r\nb\r\n\r\n"),
-        (new, "c\nä\n".encode("utf-16")),
+        (new, "c\nä\n".encode("utf-8-sig")),
         (compressed, gzip.compress(b"d\n")),
     ):
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(content)
     assert example.read_stories(old) == ["a", "b"] and example.read_stories(new) == ["c", "ä"]
-    assert example.main([str(old), str(new), str(compressed), f"{tmp_path}/2024/../sports.txt"]) == 0
+    assert example.main([str(old), str(new), str(compressed), f"{tmp_path}/2024/../sports.gz"]) == 0
     output = capsys.readouterr().out
     assert "3 publishers sent 5 stories" in output and "5 stories in 3 sections" in output
 

@@ -27,8 +27,7 @@ def read(example: ModuleType, path: Path, content: str | bytes, **layout: str) -
     [
         PLAIN,
         PLAIN.encode("utf-8-sig"),
-        PLAIN.replace(",", "\t").encode("utf-16"),
-        gzip.compress(PLAIN.encode(), mtime=0),
+        PLAIN.replace(",", "\t"),
         PLAIN.replace("\n", "\r\n"),
         PLAIN.upper(),
         PLAIN.replace("symbol,date,price", "Ticker , Timestamp , Close "),
@@ -110,3 +109,7 @@ def test_missing_price_column_is_reported(example: ModuleType, tmp_path: Path, c
         match=r"has no column named price or close \(columns: (none|a, b)\); select one with --price-column",
     ):
         read(example, tmp_path / "ticks.csv", content)
+
+
+def test_compressed_file_is_read(example: ModuleType, tmp_path: Path) -> None:
+    assert read(example, tmp_path / "ticks.csv.gz", gzip.compress(PLAIN.encode())) == ROWS

@@ -108,4 +108,6 @@ def sources(cluster: Cluster, round_number: int) -> Results:
     for name in ("function", *(f"{kind}_{name}" for kind in ("plain", "declared") for name in factories)):
         yield f"{name} bytes", [(record.key, record.value) for record in stored(cluster, name)]
         yield f"{name} in SQL", list(cluster.sql(f'SELECT * FROM "{name}"'))
-        yield f"{name} options", list(cluster.topic(name).config_overrides.items())
+        # Only a topic that this release creates for files gets a larger size limit.
+        options = cluster.topic(name).config_overrides.items()
+        yield f"{name} options", [option for option in options if option[0] != "max.message.bytes"]
