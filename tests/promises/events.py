@@ -23,10 +23,10 @@ def append_round(cluster: Cluster, round_number: int) -> None:
             store.append(key, [{"cents": 10 * number + round_number}], expected=store.read(key).version)
 
 
-def run_sinks(cluster: Cluster) -> None:
+def run_sinks(cluster: Cluster, **options: bool) -> None:
     with connectors.Worker(cluster) as worker:
         for name in STORES:
-            worker.sink(f"{name}-report", connectors.sql(f"sqlite:///{name}.db"), name)
+            worker.sink(f"{name}-report", connectors.sql(f"sqlite:///{name}.db", **options), name)
         worker.run(stop_at_end=True)
 
 

@@ -97,7 +97,9 @@ def run(cluster: Cluster, round_number: int, names: Collection[str]) -> None:
                 if name in sources:
                     worker.source(name, sources[name](), to=name)
                 else:
-                    worker.sink(name, connectors.file(name), "ids")
+                    # The first releases wrote plain JSON Lines under such a name.
+                    is_plain = os.path.exists(name) and Path(name).read_bytes().startswith(b"{")
+                    worker.sink(name, connectors.file(name, "jsonl" if is_plain else None), "ids")
                 worker.run(stop_at_end=True)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from streamlog.errors import VersionConflictError
+from streamlog.errors import ConnectorError, VersionConflictError
 from tests.promises.archives import WITHOUT_DESCRIPTIONS, archives, execute, extract, open_after
 from tests.promises.events import STORES, append_round, run_sinks
 
@@ -62,7 +62,10 @@ def test_queries_add_to_the_stored_totals(cluster, is_described):
 
 def test_sinks_continue_the_stored_tables(cluster, is_described):
     append_round(cluster, 2)
-    run_sinks(cluster)
+    if not is_described:  # The tables have one row for each key.
+        with pytest.raises(ConnectorError, match="key_ignore=False"):
+            run_sinks(cluster)
+    run_sinks(cluster, **{} if is_described else {"key_ignore": False})
     for name, keys in KEYS_AS_TEXT.items():
         unquoted = [key.strip('"') for key in keys]  # Unlike a query, a sink decodes a JSON string.
         rows = execute(f"{name}.db", f"SELECT key, cents FROM {name} ORDER BY cents")

@@ -126,12 +126,6 @@ def add_parser(commands: Commands) -> None:
         help="the columns that identify a row: the record key for input files, and the primary key for a database",
     )
     parser.add_argument(
-        "--key-ignore",
-        action=argparse.BooleanOptionalAction,
-        help="whether a database or search index keeps every record, instead of the latest of each key "
-        "(default: the latest for a table; otherwise stop at a repeated key)",
-    )
-    parser.add_argument(
         "--id",
         type=_column_names,
         metavar="FIELD,...",
@@ -149,17 +143,7 @@ def add_parser(commands: Commands) -> None:
         help="treat input files as complete: do not wait for the newline of the last line, "
         "or for the end of the last record with --first-line",
     )
-    parser.add_argument(
-        "--no-escape-formulas",
-        action="store_true",
-        help="write strings such as =1+1 to a CSV file without the leading ' that keeps spreadsheets "
-        "from evaluating them",
-    )
-    parser.add_argument(
-        "--include-keys",
-        action=argparse.BooleanOptionalAction,
-        help="whether to write record keys to a CSV or JSON Lines file (default: unless the values repeat them)",
-    )
+    _add_sink_arguments(parser)
     parser.add_argument(
         "--dead-letters",
         metavar="TOPIC",
@@ -178,6 +162,26 @@ def add_parser(commands: Commands) -> None:
     _add_shared(running)
     add_sync(running)
     add_parsers(commands)
+
+
+def _add_sink_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--key-ignore",
+        action=argparse.BooleanOptionalAction,
+        help="whether a database or search index keeps every record, instead of the latest of each key "
+        "(default: the latest for a table; otherwise stop at a repeated key)",
+    )
+    parser.add_argument(
+        "--no-escape-formulas",
+        action="store_true",
+        help="write strings such as =1+1 to a CSV file without the leading ' that keeps spreadsheets "
+        "from evaluating them",
+    )
+    parser.add_argument(
+        "--include-keys",
+        action=argparse.BooleanOptionalAction,
+        help="whether to write record keys to a CSV or JSON Lines file (default: unless the values repeat them)",
+    )
 
 
 def _add_input_arguments(parser: argparse.ArgumentParser) -> None:

@@ -65,6 +65,7 @@ from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_m
 from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
 from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.replaced_rows import has_keys
 from streamlog.connectors.running.schema_headers import with_key_schema
 from streamlog.connectors.running.sink import Batches, Repeated, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
@@ -293,7 +294,6 @@ class SqlSink(Sink):
             (record.topic, record.partition, name) for record, name in zip(originals, names, strict=True)
         ]
         by_partition = {at.place.split(" ")[1]: at for at in current_positions(positions).values()}
-        starts = dict(zip(reversed(routes), reversed(range(len(routes))), strict=True))
         firsts = {}
         self._destinations = set()
         for route, index in dict(zip(routes, range(len(routes)), strict=True)).items():
@@ -310,28 +310,37 @@ class SqlSink(Sink):
                 firsts[route] = refills.first_needed(self._positions, position.place, table)
             if last.offset >= firsts.get(route, 0):
                 self._destinations.add((position.place, name))
-        reached = {place: self._positions.get(REACHED + at.key, 0) for place, at in by_partition.items()}
-        needed: Iterable[int] = range(len(records))
-        if firsts or any(
-            originals[at].offset < reached[f"{route[0]}-{route[1]}"] for route, at in starts.items()
-        ):
+        # The records before these offsets may have been written before a reset.
+        reached = {
+            partition: end
+            for partition, at in by_partition.items()
+            if (end := self._positions.get(REACHED + at.key, 0)) > self._positions.get(at.key, 0)
+        }
+        if firsts or reached:
             needed = [
                 at
                 for at, (topic, partition, name) in enumerate(routes)
                 if originals[at].offset >= firsts.get(routes[at], 0)
                 and not (
-                    originals[at].offset < reached[f"{topic}-{partition}"]
+                    originals[at].offset < reached.get(f"{topic}-{partition}", 0)
                     and (target := self._existing(name, records[at]))
                     and self._appended.has(target, records[at])
                 )
             ]
-        keyed = {routes[at]: records[at] for at in needed if records[at].key is not None}
+            records, routes = [records[at] for at in needed], [routes[at] for at in needed]
+        return self._with_key_option(records, routes) if has_keys(records) else list(records)
+
+    def _with_key_option(self, records: list[Record], routes: list[tuple[str, int, str]]) -> list[Record]:
+        """Check that the tables suit the keys, and apply `key_ignore`. Each route ends with the name of a table."""
+        keyed = {
+            route: record for route, record in zip(routes, records, strict=True) if record.key is not None
+        }
         targets = {name: self._existing(name, record) for (_, _, name), record in keyed.items()}
         for (topic, _, name), record in keyed.items():
             self._check_has_key(targets[name], topic, record)
-        if self._key_ignore is None or not keyed:
-            return [records[at] for at in needed]
-        return list(filter(None, (self._keyed(records[at], targets.get(names[at])) for at in needed)))
+        if self._key_ignore is None:
+            return list(records)
+        return list(filter(None, map(self._keyed, records, (targets.get(name) for _, _, name in routes))))
 
     def _keyed(self, record: Record, target: Target | None) -> Record | None:
         """Apply `key_ignore`."""
@@ -680,8 +689,7 @@ class SqlSink(Sink):
             return False
         name, *others = set(self._table_names(records))
         target = None if others else self._existing(name, records[0])
-        topics = {record.topic for record in records}
-        if target is None or (target.keys and len(topics) > 1):
+        if target is None or (target.keys and len({record.topic for record in records}) > 1):
             return False
         is_by_fields = _marker(target) in self._positions
         ignores_keys = self._identity.is_unkeyed(target) and (not target.keys or is_by_fields)

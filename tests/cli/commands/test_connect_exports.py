@@ -168,3 +168,13 @@ def test_polars_reads_the_directory_by_a_pattern(load):
     polars = pytest.importorskip("polars")
     load("a.csv", "id,n\n1,5\n", "lake/")
     assert polars.read_parquet("lake/**/*.parquet", hive_partitioning=True)["n"].to_list() == [5]
+
+
+@pytest.mark.parametrize(("flag", "expected"), [("--key-ignore", [(1,), (2,)]), ("--no-key-ignore", [(2,)])])
+def test_repeated_key_fails_the_command_until_a_flag_states_the_intent(cli, flag, expected):
+    Path("in.jsonl").write_text('{"n":1}\n{"n":2}\n')
+    cli("produce", "t", "in.jsonl", "--create", "--key", "ann")
+    done = cli("connect", "t", "sqlite:///copy.db")
+    assert done.code == 1 and flag in done.err
+    cli("connect", "t", "sqlite:///copy.db", flag)
+    assert in_database("SELECT n FROM t") == expected

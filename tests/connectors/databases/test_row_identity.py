@@ -186,6 +186,7 @@ def test_only_written_records_of_an_earlier_release_decide(cluster, url: str, ca
 
 
 def test_deleted_records_of_an_earlier_release_rule_out_tombstones(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     write_as_an_earlier_release(cluster, url, (b"1", {"id": 1}))
     for partition in cluster.topic("t"):
         partition.delete_records(len(list(partition.read())))

@@ -508,7 +508,7 @@ def test_omitted_column_keeps_a_default_of_any_form(cluster, url: str) -> None:
     send(cluster, "t", (b"1", {"id": 1}), (b"2", {"id": 2}))
     export(cluster, url, "t")
     rows = run(url, "SELECT a + 0, b, c, d, e FROM t ORDER BY id")
-    assert rows == [(1, "x1", 4, "x", None), (1, "x2", 3, "x", None)]
+    assert rows == [(1, "x1", 4, "x", 5), (1, "x2", 3, "x", None)]
 
 
 @only_postgresql

@@ -240,14 +240,20 @@ def test_table_in_another_schema(cluster, url: str, exists: bool) -> None:
         assert len(next(source)[0]) == 180
 
 
-def test_existing_table_with_a_dot_in_its_name_stays_in_use(cluster, url: str, caplog) -> None:
+@pytest.mark.parametrize("table", ['"sales.items"', '"sales"."items"'])
+def test_ambiguous_table_name_stops_the_sink_until_it_is_quoted(cluster, url: str, table) -> None:
+    send(cluster, "t", (None, {"id": 1}))
+    with pytest.raises(ConnectorError, match="there is no schema 'sales'"):
+        export(cluster, url, "t", table="sales.items")
     run(
         url, "CREATE SCHEMA sales", "CREATE TABLE sales.items (id INT)", 'CREATE TABLE "sales.items" (id INT)'
     )
-    send(cluster, "t", (None, {"id": 1}))
-    export(cluster, url, "t", table="sales.items")
-    assert run(url, 'SELECT * FROM "sales.items"') == [(1,)]
-    assert "literal name 'sales.items'" in caplog.text
+    with pytest.raises(ConnectorError, match=table):
+        export(cluster, url, "t", table="sales.items")
+    export(cluster, url, "t", table=table)
+    send(cluster, "t", (None, {"id": 2}))
+    export(cluster, url, "t", table="sales.items")  # it keeps the table that it has written
+    assert run(url, f"SELECT * FROM {table} ORDER BY id") == [(1,), (2,)]
 
 
 @only_postgresql
