@@ -150,7 +150,7 @@ class _InputTimes:
         self._step_ms = max(1000, step_ms)
         self._periods = sorted({time // self._step_ms for times in runs for time in times})
         self._slack_ms = sum(step.delay_ms + step.shift_ms for step in steps)
-        """How far the timestamp of a row can be from the event time of its record."""
+        """The largest distance between the timestamp of a row and the event time of its record."""
         if any(step.kind in (PROCESS, EVERY, CLOCK) for step in steps):
             self._slack_ms = UNLIMITED
 

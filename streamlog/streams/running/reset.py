@@ -259,13 +259,8 @@ def rebuild(
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     graces = _continued_graces(deployment, names, publishes=bool(sinks))
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
-    until = {**committed, **ends}
-    backfills = Backfills(cluster, program.name, parts, until)
-    backfills.follow({name: change for name, change in changes.items() if name in part.stores})
-    kept = manifest.stores.keys() - {name for name, change in changes.items() if not change.is_safe}
-    add_existing(again, cluster, backfills, part.stores.keys() - kept, lambda: None)
-    if include_late is not None:
-        backfills.choose([name for name, (_, node) in part.stores.items() if node.drops_late], include_late)
+    backfills = Backfills(cluster, program.name, parts, until := {**committed, **ends})
+    _choose_backfills(again, backfills, manifest, changes, include_late)
     with _opened_by(publication.opens()):
         engine = _replay(program, again, until, copartitioning, backfills, graces)
     if engine.stopping:
@@ -304,15 +299,29 @@ def _publish(
     cutoffs: Mapping[str, Cutoff],
 ) -> None:
     """Correct the outputs of rebuilt stores, and record which outputs agree with them."""
-    if (
-        not program.hooks.owns_outputs
-    ):  # SQL's `Replacement` does this, because it knows the query's own table
+    if not program.hooks.owns_outputs:  # SQL's `Replacement` knows the query's own table
         note_outdated(program, program.cluster, stores)
     publication.write(manifest, cutoffs)
     note_published(program, () if cutoffs else publication.writers)
     deployment.outputs.record_rebuilt(stores, publication.sinks)
     outputs = deployment.parts.outputs
     manifest.outputs.update((name, outputs[name]) for name in outputs.keys() & map(repr, publication.sinks))
+
+
+def _choose_backfills(
+    again: RunnableProgram,
+    backfills: Backfills,
+    manifest: Manifest,
+    changes: Mapping[str, StoreChange],
+    include_late: bool | None,
+) -> None:
+    """Decide which late records a replay accepts. For a new or edited store, it is like a first start."""
+    stores = again.topology.stores
+    backfills.follow({name: change for name, change in changes.items() if name in stores})
+    kept = manifest.stores.keys() - {name for name, change in changes.items() if not change.is_safe}
+    add_existing(again, again.cluster, backfills, stores.keys() - kept, lambda: None)
+    if include_late is not None:
+        backfills.choose([name for name, (_, node) in stores.items() if node.drops_late], include_late)
 
 
 def _report(program: RunnableProgram, stores: list[str], publication: Publication) -> None:
