@@ -209,8 +209,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         if format.decode_typed is not None:
             key = format.decode_typed(stored)
             with suppress(TypeError):
-                hash(key := tuple(key) if type(key) is list else key)
-                return key
+                return {tuple(key) if type(key) is list else key}.pop()
         return format.decode_one(stored)
 
     def _committed(self, stores: list[Store]) -> Iterator[tuple[bytes, Any]]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from itertools import compress, repeat
+from itertools import compress, islice, repeat
 from operator import sub
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -371,7 +371,7 @@ def _assign_by_time(
 def _countable(keys: list[Any]) -> list[Any]:
     """Return hashable keys, by encoding them if they are lists or dicts."""
     try:
-        hash(next((key for key in keys if key is not None), None))
+        dict.fromkeys(islice((key for key in keys if key is not None), 1))
     except TypeError:
         return written_keys(keys)
     return keys
