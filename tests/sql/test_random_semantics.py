@@ -196,13 +196,8 @@ def test_each_set_of_rules_agrees_with_duckdb(seed, has_classes, monkeypatch, tm
         clean_for_most_seeds(cluster, seed)
         for number, query in enumerate(queries):
             plan = [row.plan for row in cluster.sql(f"EXPLAIN plain{number}")]
-            default = (
-                "ksqldb"
-                if "semantics: ksqldb" in plan
-                else "simple"
-                if "planner: simple" in plan
-                else "nested"
-            )
+            is_simple_stream = "planner: simple" in plan and not query.is_table
+            default = "ksqldb" if "semantics: ksqldb" in plan else "simple" if is_simple_stream else "nested"
             for source, rules in (
                 (f"({query.text})", "nested"),
                 (f"exact{number}", "nested"),

@@ -306,7 +306,7 @@ class Planner:
             options = QueryOptions(
                 is_earlier=stored is not None and stored.options.is_earlier and rules == KSQLDB,
                 is_simple=None if rules is None else stored is not None and is_simple(stored),
-                reads_tombstones=rules == STANDARD,
+                reads_tombstones=chosen == STANDARD and (rules == STANDARD or combines_rows(query)),
             )
         looks_up = options.is_earlier or is_ksqldb or is_insert or prefers_simple or implies_lookups(query)
         options = replace(

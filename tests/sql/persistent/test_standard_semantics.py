@@ -89,7 +89,7 @@ def write(cluster, users, seed, has_nulls=True):
             value = {"who": choose([*names, *null]), "cents": choose([1, 2, *null])}
             producer.send(
                 "orders",
-                json.dumps(value).encode(),
+                None if has_nulls and number == seed else json.dumps(value).encode(),
                 key=key and key.encode(),
                 partition=None if key else number % 3,
                 timestamp=start_ms + number,  # the order of ties between partitions is undefined
