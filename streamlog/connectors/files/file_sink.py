@@ -35,9 +35,8 @@ from streamlog.connectors.files.output_formats import (
 )
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.missing_columns import FILE, LINE
-from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import OPERATION, key_schema, value_schema
-from streamlog.connectors.running.sink import CurrentRows, Sink, Written
+from streamlog.connectors.running.sink import CurrentRows, MissingColumnsError, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
 from streamlog.errors.redacting import without_passwords
@@ -423,7 +422,7 @@ class _Encoder:
         if unknown:
             advice = "To continue with the new column, rename the file and create an empty one in its place"
             titles = ", ".join(header)
-            raise Refused(
+            raise MissingColumnsError(
                 (
                     records[row],
                     ValueError(f"{path} has no column {unknown[row]!r}; it has {titles}. {advice}"),

@@ -24,6 +24,10 @@ class Written(Protocol):
         """Yield the records before the sink's present `positions`, or by default before those at its start."""
 
 
+class MissingColumnsError(Refused):
+    """Records have fields for which a file has no columns. A replacement of the file would add those."""
+
+
 class CurrentRows(Protocol):
     """The rows with which a sink replaces its files. `TableExport` documents the methods."""
 

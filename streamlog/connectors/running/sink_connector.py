@@ -40,7 +40,7 @@ from streamlog.connectors.running.key_forms import KeyForms
 from streamlog.connectors.running.recreated_topics import RecreatedTopics
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.connectors.running.replaced_rows import ReplacedRows, is_table, row_id
-from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
+from streamlog.connectors.running.sink import BatchLimits, CustomSink, MissingColumnsError, Sink
 from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
@@ -513,6 +513,9 @@ class SinkConnector(Connector):
                     return False
                 return True
             except Refused as error:
+                export = self._export if isinstance(error, MissingColumnsError) else None
+                if export is not None and export.replaces_instead({tp.topic for tp in partitions}):
+                    return True
                 refused = _with_originals(error, made, originals)
                 if not refused:
                     raise ValueError("the sink raised Refused but names no record") from error

@@ -116,6 +116,14 @@ class TableExport:
             for record, original in zip(made, originals, strict=True)
         ]
 
+    def replaces_instead(self, topics: set[str]) -> bool:
+        """Replace the file of a table if that is possible, because its new rows need columns that it lacks."""
+        if self._sink.appends or not topics <= self._tables - self._incomplete:
+            return False
+        if not any(map(self._sink.obstacle_to_replacing, topics)):
+            self.outdated |= topics
+        return topics <= self.outdated
+
     def _check(self, tp: TopicPartition, records: list[Record], has_changes: bool) -> None:
         if tp.topic in self._incomplete and (has_changes or not is_change(records[0].headers)):
             raise _error(tp.topic, _EXPIRED)  # without the earlier records, any other record may be an update

@@ -130,6 +130,15 @@ def test_replacement_adds_columns_and_drops_none(cluster, kind):
 
 
 @KINDS
+def test_new_row_of_a_table_adds_its_columns(cluster, kind):
+    write(cluster, a=1)
+    export(cluster, kind)
+    send(cluster, "t", (b"b", {"n": 2, "new": "x"}))
+    export(cluster, kind)
+    assert sorted((row["key"], row["new"] or None) for row in read(kind)) == [("a", None), ("b", "x")]
+
+
+@KINDS
 def test_spellings_of_a_key_are_one_row(cluster, kind):
     for key, n in ((b'{"a":1,"b":2}', 1), (b'{"b": 2, "a": 1}', 2)):
         send(cluster, "t", (key, {"n": n}), partition=1)
