@@ -608,10 +608,11 @@ class Streams(SuggestsNames):
 
 
 class HookedStreams(Streams):
-    """An application that SQL builds. Without `hooks`, it behaves like any other."""
+    """An application that SQL builds. Without `hooks`, it differs from others only in its keys."""
 
     def __init__(self, cluster: Cluster, name: str, hooks: Hooks | None, exactly_once: bool) -> None:
         self._hooks = hooks or Hooks()
+        self._hooks.checks_keys = False  # SQL has compared the types, and has its own rules for NULL.
         super().__init__(cluster, name, exactly_once=exactly_once)
 
 

@@ -18,7 +18,7 @@ class Hooks:
     # -- running ---------------------------------------------------------------------------------------------
 
     checks_keys = True
-    """Whether steps watch for equal keys that have different bytes."""
+    """Whether steps require keys, treat a computed None as a key, and give equal keys one spelling."""
     accepts_gaps = False
     """Whether the program may resume although unread input has been deleted."""
     publishes_errors = True

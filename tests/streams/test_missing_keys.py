@@ -86,6 +86,16 @@ def test_sql_table_with_a_record_without_a_key(cluster, dialect):
             list(cluster.sql("SELECT n FROM rows"))
 
 
+def test_push_query_gives_a_null_key_no_match(cluster):
+    send(cluster, "others", [("a", {"m": 5}, START)])
+    send(cluster, "rows", [(None, {"n": 7}, START + 1), ("a", {"n": 1}, START + 2)])
+    cluster.sql(
+        "CREATE STREAM rows (id STRING KEY, n INT); CREATE TABLE others (id STRING PRIMARY KEY, m INT)"
+    )
+    query = "SELECT n, m FROM rows r LEFT JOIN others o ON r.id = o.id EMIT CHANGES LIMIT 2"
+    assert set(map(tuple, cluster.sql(query))) == {(7, None), (1, 5)}
+
+
 GROUPS = {
     "expression": lambda app: stream(app).group_by(col.get("shop")),
     "function": lambda app: stream(app).group_by(lambda sale: sale["shop"] or None),

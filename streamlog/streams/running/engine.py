@@ -151,6 +151,7 @@ class Engine:
         self.faults = program.hooks.faults or Faults(
             cluster, program.name, options.on_error, options.dead_letters
         )
+        self.faults.needs_keys = program.hooks.checks_keys
         # A push query has no name, and a rebuild must not repeat what the application has set aside.
         self.faults.late_topic = f"{program.name}-late" if self.faults.application and until is None else None
         self.retries = Retries(program, self.clock)

@@ -158,7 +158,6 @@ class QueryFaults(Faults):
         nulls: The values of the current batch that became NULL. Pass this to `conversions.collecting`.
     """
 
-    needs_keys = False
     late_remedy = "Increase the GRACE PERIOD to include late records"
 
     def __init__(

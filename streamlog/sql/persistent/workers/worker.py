@@ -57,7 +57,6 @@ class QueryHooks(Hooks):
     """The rules of every application that runs a persistent query."""
 
     kind = "query"
-    checks_keys = False  # SQL has compared the types, and watches its own expressions.
     accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
     publishes_errors = False  # A query has a status of its own.
     orders_tables = decodes_used_columns = rebuilds_whole = owns_outputs = converts_streams_to_tables = True
