@@ -57,7 +57,7 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
         if value is not None and format != "csv" and (name != "encoding" or format == "parquet"):
             raise _invalid(name, value, "this option only with format='csv' (--format csv)")
     if options.encoding is not None:
-        _check_encoding(options.encoding)
+        check_encoding(options.encoding)
     if options.header is not None and not isinstance(options.header, bool):
         raise _invalid("header", options.header, "true or false")
     if options.skip_rows is not None and (
@@ -76,7 +76,7 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
     )
 
 
-def _check_encoding(encoding: str) -> None:
+def check_encoding(encoding: str) -> None:
     try:
         DELIMITERS.encode(encoding)
     except (LookupError, UnicodeError, TypeError):

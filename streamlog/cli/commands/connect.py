@@ -91,7 +91,7 @@ COLLECTION_OBJECTS: Final = 100_000
 _NEEDS: Final = {
     "key": "input files or a database to write to, or --poll",
     "replace": "input files, or a database as the first endpoint",
-    "append": "input files, a database to read, a cluster to mirror, or a sink",
+    "append": "input files, a database to read, an HTTP source, a cluster to mirror, or a sink",
     "exclude": "input files, or a database as the first endpoint",
     "strip_cr": "input files",
     "line_time": "input files",
@@ -100,6 +100,8 @@ _NEEDS: Final = {
     "poll": "a database as the first endpoint",
     "items": "JSON files or an HTTP source",
     "id": "an HTTP source; for files and databases, use --key",
+    "page_parameter": "an HTTP source",
+    "offset_parameter": "an HTTP source",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
 }
 """The endpoints without which a flag would have no effect."""
@@ -132,6 +134,10 @@ def add_parser(commands: Commands) -> None:
         help="the field that identifies an item of an HTTP source, so that no run repeats it; with further "
         "fields, such as id,updated_at, an item is copied again when they change",
     )
+    for kind, meaning in {"page": "the number of a page", "offset": "the number of items to skip"}.items():
+        parser.add_argument(
+            f"--{kind}-parameter", metavar="NAME", help=f"an HTTP source's query parameter for {meaning}"
+        )
     parser.add_argument(
         "--parse-logs",
         action="store_true",
@@ -227,7 +233,7 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         help="each input file has only new rows or corrections by --key, even under an earlier name; a SQLite file "
         "is another database than those imported before; with --poll or a sink, the copy may keep rows "
         "that its source no longer has, and an export has the history of a table; "
-        "from kafka://, the topic may have records of its own",
+        "each HTTP poll is a new observation; from kafka://, the topic may have records of its own",
     )
     parser.add_argument(
         "--exclude",
@@ -473,7 +479,10 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
         elif arguments.poll and not steps and "://" in source:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")):
-            options = {"items": arguments.items, "id": arguments.id}
+            names = "items", "id", "page_parameter", "offset_parameter", "encoding"
+            options = {name: getattr(arguments, name) for name in names} | {
+                "append": arguments.append or None
+            }
         is_database = "://" in source and endpoints.takes(source, "settle_ms", is_source=True)
         if arguments.append and (
             is_database or source.startswith(KAFKA) or endpoints.takes(target, "append")

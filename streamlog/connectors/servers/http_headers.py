@@ -30,8 +30,8 @@ def validated(headers: Mapping[str, str]) -> dict[str, str]:
     return {name.lower(): value for name, value in headers.items()}
 
 
-def parameter(value: str, name: str) -> str | None:
-    """Return the first parameter called `name` in a header value such as `text/plain; charset=utf-8`."""
+def _parameter(value: str, name: str) -> str | None:
+    """Return the first parameter called `name` in a header value such as `</2>; rel=next`."""
     found = _PARAMETER.findall(value)
     return next((quoted or bare for key, quoted, bare in found if key.lower() == name), None)
 
@@ -44,7 +44,7 @@ def media_type(headers: Mapping[str, str]) -> str:
 def next_link(headers: Mapping[str, str]) -> str | None:
     """Return the URL of the link whose relation types include `next`."""
     for url, parameters in _LINK.findall(headers.get("link", "")):
-        if "next" in (parameter(parameters, "rel") or "").lower().split():
+        if "next" in (_parameter(parameters, "rel") or "").lower().split():
             return str(url).strip()
     return None
 

@@ -10,11 +10,14 @@ Each poll starts at the URL and fetches all pages. With a cursor, it starts wher
 position is stored with the records, so everything that was read is written once. A later page that fails is
 requested again, up to `PAGE_FAILURES_MAX` times, before the poll starts over.
 
+Without IDs or a cursor, the position has the number of the last complete `poll`, and digests of its items and of
+those of an interrupted one after it.
+
 An ETag describes one page and says nothing about later ones. Requests are therefore conditional only if the
 previous poll found a single page. Unchanged pages of a longer list are recognized by their digests.
 
 Sources: RFC 9110 (conditional requests); RFC 8288 (Link: <...>; rel="next").
-Not implemented: pagination by page number; responses that are neither JSON nor JSON Lines.
+Not implemented: responses that are neither JSON nor JSON Lines.
 """
 
 from __future__ import annotations
@@ -24,23 +27,29 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
-from itertools import chain, islice, takewhile
-from json import detect_encoding
+from itertools import chain, compress, islice, takewhile
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, unquote_plus
 
 import msgspec
+from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.config.durations import duration_ms, http_date_ms
 from streamlog.connectors.old_positions import VERSION, VERSION_FIELD, has_written_page
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
-from streamlog.connectors.servers.http_headers import media_type, next_link, parameter
+from streamlog.connectors.servers.http_headers import media_type, next_link
+from streamlog.connectors.servers.http_pages import (
+    Envelope,
+    continuation,
+    is_same,
+    number_in,
+    with_parameters,
+)
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.files.json_paths import elements_of, json_at, scalar, scalar_fields, summary
+from streamlog.files.csv_options import check_encoding
+from streamlog.files.json_paths import elements_of, json_at, scalar, summary
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
@@ -57,15 +66,10 @@ JSON_LINES: Final = re.compile("ndjson|json-?l(ines)?$")
 """The media types of JSON Lines. A response of another type is read as JSON Lines if it is not one document."""
 LIST_INDEX: Final = re.compile(r"(^|\.)-?\d+(\.|$)")
 UNTYPED: Final = ("text/plain", "application/octet-stream")
-NEXT_LINKS: Final = (
-    "next", "next_page", "nextPage", "next_url", "next_page_url", "nextLink", "@odata.nextLink", "links.next",
-    "links.next.href", "_links.next.href", "paging.next", "pagination.next", "meta.next", "info.next",
-)  # fmt: skip
-"""The paths at which common frameworks put the URL of the next page."""
-MORE_PAGES: Final = re.compile(
-    r"next(_?(page|cursor|token|offset|url|link)\w*)?|has_?(more|next)\w*", re.IGNORECASE
+PAGING_ADVICE: Final = (
+    "name the query parameter with --page-parameter or --offset-parameter; in Python or a configuration file, "
+    'next_page= takes the path of a URL, cursor= that of a token, and next_page="" reads only the first page'
 )
-"""The names of fields that announce another page in some way."""
 VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
 """The request header for each validator in the position."""
 
@@ -86,6 +90,10 @@ def http(
     id: str | Iterable[str] | None = None,
     next_page: str | None = None,
     cursor: Mapping[str, str] | None = None,
+    page_parameter: str | None = None,
+    offset_parameter: str | None = None,
+    append: bool = False,
+    encoding: str | None = None,
     headers: Mapping[str, str] | None = None,
     ssl_ca_location: str | None = None,
     ssl_certificate_location: str | None = None,
@@ -100,22 +108,33 @@ def http(
             is the list or object.
         id: The field that identifies an item. Each item is emitted once, with this field as its key. With
             several fields, such as `["id", "updated_at"]`, an item is emitted again when any of them changes.
-            By default every item of every response is emitted.
+            Without it, `cursor` or `append`, a poll stops before it repeats an item of the previous one.
         next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header, or
             with `items` to a common field such as `next`. `""` reads only the first page.
         cursor: A mapping from a query parameter to the path of its next value, such as `{"after":
             "meta.cursor"}`, or `{"since_id": "-1.id"}` for the ID of the last item. Each poll resumes from
             the cursor.
+        page_parameter: The query parameter for the number of a page, such as `"page"`.
+        offset_parameter: The query parameter for the number of items to skip, such as `"offset"`.
+        append: Each poll is a new observation, so its items are emitted even if they are unchanged.
+        encoding: The encoding of the responses. Defaults to UTF-8.
         headers: Extra request headers, such as `{"Authorization": "Bearer ..."}`.
         ssl_ca_location: The file with the CA certificates that verify the server.
         ssl_certificate_location: The client certificate file.
         ssl_key_location: The client's private key file.
 
     Raises:
-        ConfigError: An option is invalid, both `cursor` and `next_page` are given, or urllib3 is missing.
+        ConfigError: An option is invalid, several ways of paging are given, or urllib3 is missing.
     """
-    if cursor is not None and next_page is not None:
-        raise ConfigError("cursor and next_page cannot be combined", option="cursor")
+    ways = {
+        "cursor": cursor,
+        "next_page": next_page,
+        "page_parameter": page_parameter,
+        "offset_parameter": offset_parameter,
+    }
+    if len(given := [name for name, value in ways.items() if value is not None]) > 1:
+        raise ConfigError(f"{' and '.join(given)} cannot be combined", option=given[0])
+    check_encoding(encoding := encoding or "utf-8-sig")
     client = HttpClient(
         url,
         {"accept": "application/json", **(headers or {})},
@@ -124,7 +143,18 @@ def http(
         ssl_key_location=ssl_key_location,
     )
     ids = [] if id is None else [id] if isinstance(id, str) else list(id)
-    return HttpSource(client, duration_ms(every, "every"), items, ids, next_page, dict(cursor or {}))
+    return HttpSource(
+        client,
+        duration_ms(every, "every"),
+        items,
+        ids,
+        next_page,
+        dict(cursor or {}),
+        page_parameter=page_parameter,
+        offset_parameter=offset_parameter,
+        appends=append,
+        encoding=encoding,
+    )
 
 
 class HttpSource(Source):
@@ -140,7 +170,16 @@ class HttpSource(Source):
         ids: list[str],
         next_page: str | None,
         cursor: dict[str, str],
+        *,
+        page_parameter: str | None,
+        offset_parameter: str | None,
+        appends: bool,
+        encoding: str,
     ) -> None:
+        self._page_parameter = page_parameter
+        self._offset_parameter = offset_parameter
+        self._appends = appends
+        self._encoding = encoding
         self._client = client
         self._every_ms = every_ms
         self._items = items
@@ -148,7 +187,7 @@ class HttpSource(Source):
         self._next_page = next_page
         self._cursor = cursor
         self._clock = SystemClock()
-        self._checked_paths: set[str] = set()
+        self._found_paths: set[str] = set()
         self._page_count = 0
         """The number of pages that the current poll has received."""
         self._repeated_targets: set[str] = set()
@@ -182,15 +221,23 @@ class HttpSource(Source):
         finally:
             self._client.close()
 
-    def _warn(self, problem: str, consequence: str = "items may be missing") -> None:
-        pitfalls.warn("http-items-missed", f"{self._client.origin}: {problem}", consequence, count=0)
+    def _incomplete(self, problem: str, advice: str = PAGING_ADVICE) -> ConnectorError:
+        return ConnectorError(
+            f"{self._client.origin}: not all pages can be read, because {problem}; {advice}"
+        )
 
-    def _check_path(self, path: str, contents: list[msgspec.Raw], consequence: str) -> None:
-        """Warn if an optional field is missing the first time that it is needed, as it may be misspelled."""
-        if contents and path not in self._checked_paths:
-            self._checked_paths.add(path)
-            if all(json_at(content, path) is None for content in contents):
-                self._warn(f"there is no {path!r} in {summary(contents[0])}", consequence)
+    def _check_path(self, path: str, page: _Page) -> None:
+        """Raise if the path of a link or cursor has never been found, and is not just omitted from a last page."""
+        if page.content is None or path in self._found_paths:
+            return
+        if json_at(page.content, path) is not None:
+            self._found_paths.add(path)
+        elif (page.items and LIST_INDEX.search(path)) or self._envelope(page).suggests_other_than(path):
+            raise self._incomplete(f"there is no {path!r} in {summary(page.content)}", "correct that path")
+
+    def _envelope(self, page: _Page) -> Envelope:
+        """Return what a page says about the others. Without `items`, its fields are data."""
+        return Envelope(page.content if self._items else None, page.response.headers)
 
     # -- pages that link to the next -------------------------------------------------------------------------
 
@@ -209,27 +256,120 @@ class HttpSource(Source):
                 return
             response = self._get(self._client.target, {})
         validators = _validators(response)
-        count = 0
+        count = item_count = 0
+        totals: list[int] = []
         counts: Counter[str] = Counter()
-        for page, items, _ in self._linked_pages(self._client.target, self._page(response)):
+        first = self._page(response)
+        number = state.get("poll", 0) + 1
+        has_numbers = self._page_parameter or self._offset_parameter
+        for page in (
+            self._numbered_pages(first) if has_numbers else self._linked_pages(self._client.target, first)
+        ):
             count += 1
+            item_count += len(page.items)
+            total = self._envelope(page).item_count
+            totals += [] if total is None else [total]
+            items = page.items
+            if self._ids:
+                yield self._records(self._unwritten(items, state, seen), seen)
+                continue
             is_written = False
-            if not self._ids and _validators(page):
+            if _validators(page.response):
+                target, body, headers = page.response.target, page.response.body, page.response.headers
                 if not is_current:
-                    is_written = has_written_page(
-                        state, seen, page.target, page.body, validators if count == 1 else {}
-                    )
+                    is_written = has_written_page(state, seen, target, body, validators if count == 1 else {})
                 # The digests omit the target, because links may hold a fresh token at each poll.
-                tagged = [page.headers["etag"].encode() + b"\n".join(items)] if "etag" in page.headers else []
-                for key in map(digest, [page.body, *tagged]):
+                tagged = [headers["etag"].encode() + b"\n".join(items)] if "etag" in headers else []
+                for key in map(digest, [body, *tagged]):
                     counts[key] += 1
                     is_written |= not seen.add(digest(f"{key} {counts[key]}".encode()))
+            if not self._appends:
+                state["poll"] = number - 1
+                items = self._once(items, seen, number, counts, is_written)
             yield [] if is_written else self._records(items, seen)
+        self._check_totals(first, count, item_count, totals)
         seen.prune(keep_unlisted=bool(self._ids))
-        for name in (*VALIDATORS, "fetched_ms"):
+        for name in (*VALIDATORS, "fetched_ms", "poll"):
             state.pop(name, None)
+        if not (self._ids or self._appends):
+            state["poll"] = number
         if count == 1 and validators and _is_reliable(response):
             state.update(validators, fetched_ms=self._clock.wall_ms())
+
+    def _once(
+        self, items: list[msgspec.Raw], seen: SeenItems, number: int, counts: Counter[str], is_written: bool
+    ) -> list[msgspec.Raw]:
+        """Return the items that an interrupted attempt at this poll has not written. Raise if the last poll has."""
+        unwritten = []
+        for item in items:
+            content = digest(bytes(item))
+            counts[f"item {content}"] += 1
+            if seen.add(_poll_digest(number, item, counts[f"item {content}"])):
+                unwritten.append(item)
+            if not is_written and _poll_digest(number - 1, item) in seen:
+                raise ConnectorError(
+                    f"{self._client.origin}: this poll would repeat {summary(item)}, which the previous one has "
+                    "written; pass --id FIELD (id=) or a cursor to write each item once, or --append (append=True) "
+                    "if each poll is a new observation"
+                )
+        return unwritten
+
+    def _unwritten(
+        self, items: list[msgspec.Raw], state: dict[str, Any], seen: SeenItems
+    ) -> list[msgspec.Raw]:
+        """Omit the items that were written before the source had `id` or `cursor`, and remember their IDs."""
+        if (number := state.get("poll")) is None:
+            return items
+        written = [any(_poll_digest(one, item) in seen for one in (number, number + 1)) for item in items]
+        self._records(list(compress(items, written)), seen)
+        return [item for item, is_written in zip(items, written, strict=True) if not is_written]
+
+    def _check_totals(self, first: _Page, page_count: int, item_count: int, totals: list[int]) -> None:
+        """Raise if a poll has read less than the server states. The list may grow meanwhile, so the lowest counts."""
+        if self._next_page == "" or number_in(self._client.target, self._page_parameter or "page") not in (
+            None,
+            0,
+            1,
+        ):
+            return
+        item_count += number_in(self._client.target, self._offset_parameter or "offset") or 0
+        pages = self._envelope(first).page_count or 0
+        if totals and min(totals) > item_count:
+            raise self._incomplete(f"the server states {min(totals)} items, and {item_count} were listed")
+        if not totals and pages > page_count:
+            raise self._incomplete(f"the server states {pages} pages, and {page_count} were listed")
+
+    def _numbered_pages(self, first: _Page) -> Iterator[_Page]:
+        """Yield the pages of `page_parameter` or `offset_parameter`, until one is the last, empty or repeated."""
+        name = self._page_parameter or self._offset_parameter
+        assert name is not None
+        number = number_in(self._client.target, name)
+        if number is None and self._page_parameter:
+            number = self._envelope(first).page_number
+        may_repeat = number is None and bool(self._page_parameter)  # the first page may be number 0 or 1
+        page, number = first, number or 0
+        while True:
+            yield page
+            envelope = self._envelope(page)
+            number += 1 if self._page_parameter else len(page.items)
+            if not page.items or envelope.is_last or (envelope.page_count or number + 1) < number:
+                return
+            following = self._fetch(
+                with_parameters(self._client.target, {name: number}), may_be_past_end=True
+            )
+            if may_repeat and following.items == first.items:
+                number += 1
+                following = self._fetch(
+                    with_parameters(self._client.target, {name: number}), may_be_past_end=True
+                )
+            may_repeat = False
+            if following.items == page.items:
+                if page is first:
+                    raise self._incomplete(f"the server ignores the parameter {name!r}")
+                return
+            if not following.items or following.items == first.items:
+                return
+            page = following
 
     def _linked_pages(self, first: str, page: _Page) -> Iterator[_Page]:
         """Yield the page at `first` and those that follow it.
@@ -240,67 +380,66 @@ class HttpSource(Source):
         target, requested, empty_pages = first, {first}, 0
         listed: set[str] = set()  # the items of the current target
         first_link, first_items = None, page.items
+        token: dict[str, Any] = {}  # the parameter of the current target, if its name is a guess
         while True:
-            response, items, content = page
+            items = page.items
             if listed:
                 self._check_scroll(target)
             if listed and listed.issuperset(map(self._identity, items)):
                 return
             if listed and not self._ids:
-                self._warn("stopped paging at a changing page that links to itself", "set id= to follow it")
-                return
-            if first_link and items == first_items and self._next_target(response, content) == first_link:
+                raise self._incomplete("a changing page links to itself", "pass --id (id=) to follow it")
+            if token and items and items == first_items:
+                raise self._incomplete(f"the server ignores the parameter {min(token)!r}")
+            if first_link and items == first_items and self._next_target(page) == first_link:
                 return  # this is the first page under another URL
             yield page
             empty_pages = 0 if items else empty_pages + 1
-            link = self._next_target(response, content)
+            link = self._next_target(page)
+            token = self._envelope(page).token()
+            token = token if link == with_parameters(self._client.target, token) else {}
             first_link = first_link or link
             is_repeated = link == target != first and bool(items)
             if link is None or (link in requested and not is_repeated):
                 return
             if empty_pages >= EMPTY_PAGES_MAX:
-                self._warn(f"stopped paging after {EMPTY_PAGES_MAX} consecutive empty pages")
-                return
+                advice = "use a cursor, with which each poll continues the previous one"
+                raise self._incomplete(f"{EMPTY_PAGES_MAX} consecutive pages were empty", advice)
             if is_repeated:
                 listed.update(map(self._identity, items))
             else:
                 listed.clear()
             requested.add(target := link)
-            page = self._fetch(target)
+            try:
+                page = self._fetch(target)
+            except ConnectorError as error:
+                raise self._incomplete(f"a guessed parameter failed ({error})") if token else error from None
 
     def _check_scroll(self, target: str) -> None:
         """Start the poll over if a scroll may have moved past items whose response was lost."""
         if self._ids and target in self._repeated_targets:
             raise AwayError(f"{self._client.origin}: a page of a scroll may have been lost")
 
-    def _next_target(self, response: Response, content: msgspec.Raw | None) -> str | None:
-        """Return the target of the next page, or `None` if there is none."""
+    def _next_target(self, page: _Page) -> str | None:
+        """Return the target of the next page, or `None` if there is none. Raise if there is one that is unknown."""
         link = None
         if self._next_page is None:
-            link = next_link(response.headers)
-            if link is None and content is not None and self._items is not None and not self._cursor:
-                return self._announced_target(response, content)
-        elif self._next_page and content is not None:
-            self._check_path(self._next_page, [content], "next_page finds no page after the first")
-            link = _continuation(content, self._next_page)
-        return None if link in (None, "", "false") else self._client.resolve(str(link), response.target)
+            link = next_link(page.response.headers)
+            if link is None and not self._cursor:
+                return self._announced_target(page)
+        elif self._next_page and page.content is not None:
+            self._check_path(self._next_page, page)
+            link = continuation(page.content, self._next_page)
+        return None if link in (None, "", "false") else self._client.resolve(str(link), page.response.target)
 
-    def _announced_target(self, response: Response, content: msgspec.Raw) -> str | None:
-        """Return the next page that a common field links to. Warn if there is one that cannot be requested."""
-        fields = dict(scalar_fields(content, depth=3))
-        for link in (scalar(fields[path]) for path in NEXT_LINKS if path in fields):
-            # A relative link needs a query, because a token may also start with a slash.
-            if isinstance(link, str) and re.match(r"https?://|(/.*)?\?", link):
-                with suppress(ConnectorError):
-                    return self._client.resolve(link, response.target)
-        for path, value in fields.items():
-            is_paging = path in NEXT_LINKS or any(map(MORE_PAGES.fullmatch, path.split(".")))
-            if is_paging and scalar(value) not in (None, "", "false", 0, "0"):
-                advice = (
-                    'set next_page= for a URL, cursor= for a token or a number, or next_page="" for one page'
-                )
-                self._warn(f"{path!r} announces another page, which is not read", advice)
-                break
+    def _announced_target(self, page: _Page) -> str | None:
+        envelope = self._envelope(page)
+        for link in envelope.links():
+            return self._client.resolve(link, page.response.target)
+        if token := envelope.token():
+            return with_parameters(self._client.target, token)
+        if (path := envelope.announcement()) is not None:
+            raise self._incomplete(f"{path!r} announces another page, but not how to request it")
         return None
 
     # -- pages with a cursor ---------------------------------------------------------------------------------
@@ -309,7 +448,7 @@ class HttpSource(Source):
         """Yield the new records of each page after the cursor, keeping `state` and `seen` up to date."""
         requested: set[str] = set()
         fetched: dict[str, _Page] = {}
-        empty_pages = largest = 0
+        empty_pages = earlier_count = 0
         while (
             target := self._cursor_target(cursor := state.get("cursor", {}))
         ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
@@ -319,26 +458,33 @@ class HttpSource(Source):
                 return
             empty_pages = 0 if items else empty_pages + 1
             cursor = self._cursor_after(first, cursor)
-            is_stuck = _is_same(target, self._cursor_target(cursor))
+            is_stuck = is_same(target, self._cursor_target(cursor))
             counts: Counter[bytes] = Counter()
             for page in self._skipped_pages(
                 first, None if is_stuck else self._cursor_target(cursor), fetched
             ):
-                yield self._new_records(items, seen, target, counts)  # the cursor moves after the last page
+                yield self._new_records(
+                    items, state, seen, target, counts
+                )  # the cursor moves after the last page
                 items, cursor = page.items, self._cursor_after(page, cursor) if is_stuck else cursor
             if cursor:
                 state["cursor"] = cursor
             elif items:
-                paths = ", ".join(map(repr, self._cursor.values()))
-                self._warn(f"the cursor cannot advance, because {summary(content)} has no value at {paths}")
-            is_full = items is first.items and len(items) >= largest > 1
-            if is_stuck and is_full and any(map(LIST_INDEX.search, self._cursor.values())):
-                self._warn("the cursor cannot advance past a page that seems full")
-            largest = max(largest, len(first.items))
+                for path in self._cursor.values():
+                    self._check_path(path, first)
             # The last page often has no new cursor, so the next poll fetches its items again.
-            records = self._new_records(items, seen, target, counts)
-            seen.prune(keep_unlisted=bool(self._ids))
+            records = self._new_records(items, state, seen, target, counts)
+            if records and earlier_count:  # the page before was full
+                state["page_size"] = max(state.get("page_size", 0), earlier_count)
+            # A server with links would give a full page one if more items followed.
+            earlier_count = 0 if next_link(first.response.headers) else len(first.items)
+            seen.prune(keep_unlisted=bool(self._ids) or "poll" in state)
             yield records
+            is_full = items is first.items and len(items) >= state.get("page_size", 0) > 1
+            if is_stuck and is_full and any(map(LIST_INDEX.search, self._cursor.values())):
+                advice = "use a cursor with unique values, or request larger pages in the URL"
+                raise self._incomplete("all items of a full page have the cursor's value", advice)
+        state.pop("poll", None)
 
     def _cursor_after(self, page: _Page, cursor: dict[str, Any]) -> dict[str, Any]:
         """Return the cursor that a page has, or else `cursor`. An empty list does not remove a value."""
@@ -346,14 +492,20 @@ class HttpSource(Source):
             name: value for name, value in cursor.items() if LIST_INDEX.search(self._cursor.get(name, ""))
         }
         for name, path in self._cursor.items():
-            if page.content is not None and (value := _continuation(page.content, path)) is not None:
+            if page.content is not None and (value := continuation(page.content, path)) is not None:
                 found[name] = value
         return {name: found[name] for name in {**cursor, **found} if name in found} or cursor
 
     def _new_records(
-        self, items: list[msgspec.Raw], seen: SeenItems, target: str, counts: Counter[bytes]
+        self,
+        items: list[msgspec.Raw],
+        state: dict[str, Any],
+        seen: SeenItems,
+        target: str,
+        counts: Counter[bytes],
     ) -> list[Record]:
-        return self._records(items if self._ids else _unseen(items, seen, target, counts), seen)
+        items = items if self._ids else _unseen(items, seen, target, counts)
+        return self._records(self._unwritten(items, state, seen), seen)
 
     def _skipped_pages(
         self, page: _Page, next_target: str | None, fetched: dict[str, _Page]
@@ -364,17 +516,18 @@ class HttpSource(Source):
         """
         ahead: set[str] = set()
         if next_target is not None:
-            with suppress(ConnectorError):  # an invalid link is reported below
-                link = self._next_target(page.response, None)
-                if link is None or not page.items or _is_same(link, next_target):
+            with suppress(ConnectorError):  # an invalid link is handled below
+                link = self._next_target(page)
+                if link is None or not page.items or is_same(link, next_target):
                     return
             fetched[next_target] = following = self._fetch(next_target)
             ahead = set(map(self._identity, following.items)) - set(map(self._identity, page.items))
         pages = self._linked_pages(page.response.target, page)
         try:
             second = list(islice(pages, 1, 2))
-        except ConnectorError as error:
-            self._warn(f"only the cursor is followed, not the Link header ({error})")
+        except ConnectorError:
+            if not ahead:  # otherwise the cursor leads on without the Link header
+                raise
             return
         for linked in chain(second, pages):
             items = list(takewhile(lambda item: self._identity(item) not in ahead, linked.items))
@@ -383,23 +536,17 @@ class HttpSource(Source):
                 return
 
     def _cursor_target(self, values: Mapping[str, Any]) -> str:
-        """Return the configured request target with a cursor's values applied."""
-        path, _, query = self._client.target.partition("?")
-        names = {part: part.partition("=")[0] for part in query.split("&")}
-        replaced = {part for part, name in names.items() if name in values or unquote_plus(name) in values}
-        parameters = [part for part in query.split("&") if part and part not in replaced]
-        parameters += [f"{quote(name)}={quote(str(value), safe='')}" for name, value in values.items()]
-        return path + ("?" if parameters else "") + "&".join(parameters)
+        return with_parameters(self._client.target, values)
 
     # -- responses and their items ---------------------------------------------------------------------------
 
-    def _fetch(self, target: str) -> _Page:
+    def _fetch(self, target: str, may_be_past_end: bool = False) -> _Page:
         """Request a page, and repeat the request after retriable failures if the poll has earlier pages."""
         retries = REQUEST_RETRIES.get() if self._page_count else None
         failures = 0
         while True:
             try:
-                return self._page(self._get(target, {}))
+                return self._page(self._get(target, {}, may_be_past_end))
             except AwayError as error:
                 failures += 1
                 if retries is None or failures == PAGE_FAILURES_MAX or not retries.back_off(error):
@@ -412,8 +559,10 @@ class HttpSource(Source):
                 # The link may have expired during the backoff. The first page leads to a new one.
                 raise AwayError(str(error)) from None
 
-    def _get(self, target: str, conditions: Mapping[str, str]) -> Response:
+    def _get(self, target: str, conditions: Mapping[str, str], may_be_past_end: bool = False) -> Response:
         response = self._client.request("GET", target, headers=conditions)
+        if may_be_past_end and response.status == 404:
+            return replace(response, status=204)
         if response.status in (200, 203, *NO_CONTENT) or (response.status == 304 and conditions):
             return response
         if response.status == 202:
@@ -433,8 +582,13 @@ class HttpSource(Source):
         if response.status in NO_CONTENT:
             return _Page(response, [], None)
         try:
-            content = _json_body(response)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            content = _json_body(response, self._encoding)
+        except UnicodeError as error:
+            message = (
+                f"{self._client.origin} responded in another encoding ({error}); name it with --encoding"
+            )
+            raise AwayError(message) from None
+        except (msgspec.DecodeError, RecursionError):
             start = response.body[:60].decode("utf-8", "replace")
             raise AwayError(f"{self._client.origin} responded with invalid JSON: {start!r}") from None
         found = content if self._items is None else json_at(content, self._items)
@@ -448,8 +602,10 @@ class HttpSource(Source):
         """Return records for the items. With `id`, skip those in `seen` and add the others to it."""
         if not self._ids:
             return [Record(value=bytes(item)) for item in items]
-        for path in self._ids[1:]:
-            self._check_path(path, items, "changes of that part of the ID are not noticed")
+        for path in self._ids[1:] if items else ():
+            if path not in self._found_paths and all(json_at(item, path) is None for item in items):
+                raise ConnectorError(f"no item has the part {path!r} of the ID, as in {summary(items[0])}")
+            self._found_paths.add(path)
         records = []
         for item in items:
             values = [json_at(item, path) for path in self._ids]
@@ -465,20 +621,12 @@ class HttpSource(Source):
         return _digest_of([json_at(item, path) for path in self._ids] or [item])
 
 
+def _poll_digest(number: int, item: msgspec.Raw, occurrence: int = 1) -> str:
+    return digest(b"poll %d %d %b" % (number, occurrence, bytes(item)))
+
+
 def _digest_of(values: Iterable[msgspec.Raw | None]) -> str:
     return digest(b"\n".join(b"" if value is None else bytes(value) for value in values))
-
-
-def _continuation(content: msgspec.Raw, path: str) -> Any:
-    """Return the link or cursor at a path, or `None` if its value means that there is none."""
-    found = json_at(content, path)
-    return None if found is None or bytes(found) in (b"false", b'""', b"[]", b"{}") else scalar(found)
-
-
-def _is_same(target: str, other: str) -> bool:
-    """Return whether two targets differ at most in the order and the escaping of their parameters."""
-    first, second = (sorted(map(unquote_plus, re.split("[?&]", each))) for each in (target, other))
-    return first == second
 
 
 def _unseen(
@@ -506,16 +654,9 @@ def _is_reliable(response: Response) -> bool:
     return "etag" in response.headers or modified_ms is None or sent_ms is None or modified_ms < sent_ms
 
 
-def _json_body(response: Response) -> msgspec.Raw:
+def _json_body(response: Response, encoding: str) -> msgspec.Raw:
     """Return the body as one UTF-8 JSON document. The lines of JSON Lines become an array."""
-    try:
-        text = response.body.decode(detect_encoding(response.body))
-    except UnicodeDecodeError:  # valid UTF-8 takes precedence, because servers often declare a wrong default
-        charset = parameter(response.headers.get("content-type", ""), "charset") or "utf-8"
-        try:
-            text = response.body.decode(charset)
-        except LookupError:
-            raise UnicodeError(charset) from None
+    text = response.body.decode(encoding)
     kind = media_type(response.headers)
     if not JSON_LINES.search(kind):
         if not text.strip() and kind not in UNTYPED:

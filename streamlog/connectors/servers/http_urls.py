@@ -9,7 +9,6 @@ Sources: RFC 7617 (Basic authentication); curl's manual (http_proxy, https_proxy
 from __future__ import annotations
 
 import re
-from base64 import b64encode
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
@@ -32,7 +31,10 @@ class Url(NamedTuple):
 
 
 def parse_url(url: str) -> Url:
-    """Split a URL. Raise `ConfigError` if it is not an HTTP URL with a host."""
+    """Split a URL. Raise `ConfigError` if it is not an HTTP URL with a host.
+
+    urllib3 would escape the path, and with it a search index's `%Y` and `{topic}`.
+    """
     try:
         parts = urlsplit(url)
         port = "" if parts.port is None or parts.port == PORTS.get(parts.scheme) else f":{parts.port}"
@@ -48,8 +50,10 @@ def parse_url(url: str) -> Url:
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     authorization = None
     if parts.username is not None:
+        from urllib3 import make_headers  # optional
+
         pair = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-        authorization = f"Basic {b64encode(pair.encode()).decode()}"
+        authorization = make_headers(basic_auth=pair, basic_auth_encoding="utf-8")["authorization"]
     query = f"?{parts.query}" if parts.query else ""
     return Url(f"{parts.scheme}://{host}{port}", (parts.path or "/") + query, authorization)
 

@@ -40,11 +40,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "For the history, write `FROM TOPIC 'topic'`.",
     ),
     Pitfall(
-        "http-items-missed",
-        "The HTTP source cannot follow a server's pages or cursor to the end, or a field that it needs is missing.",
-        "Check the options `next_page`, `cursor` and `id` against the server's responses.",
-    ),
-    Pitfall(
         "obsolete-dead-letter",
         "A dead letter was not resent, because its key has a later record, its original was aborted or is gone, "
         "or its queue no longer reads its topic.",

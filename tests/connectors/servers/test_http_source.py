@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import random
+from contextlib import nullcontext
 from hashlib import blake2b
 from typing import Any
 from urllib.parse import parse_qsl
@@ -35,11 +36,15 @@ def rounds(cluster: Any, url: str, count: int = 1, **options: Any) -> list[bytes
     return values(cluster, "t")
 
 
+def fails_if(fails: bool, match: str) -> Any:
+    return pytest.raises(ConnectorError, match=match) if fails else nullcontext()
+
+
 def test_lists_and_objects(cluster) -> None:
     with serving(lambda request: (200, {}, b'[{"a": 1.10},\n 2, "x"]')) as server:
         assert rounds(cluster, server.url) == [b'{"a": 1.10}', b"2", b'"x"']
         server.answer = answering({"temperature": 20})
-        assert rounds(cluster, server.url, 2)[3:] == [b'{"temperature": 20}'] * 2
+        assert rounds(cluster, server.url, 2, append=True)[3:] == [b'{"temperature": 20}'] * 2
         server.answer = answering({"data": {"events": [7]}})
         assert rounds(cluster, server.url, items="data.events")[5:] == [b"7"]
         server.answer = answering({"data": None})
@@ -48,7 +53,7 @@ def test_lists_and_objects(cluster) -> None:
 
 def test_polls_repeatedly(cluster) -> None:
     with serving(answering({"temperature": 20})) as server, connectors.Worker(cluster) as worker:
-        worker.source("s", connectors.http(server.url, every="10ms"), to="t")
+        worker.source("s", connectors.http(server.url, every="10ms", append=True), to="t")
         waiting.until(lambda: len(values(cluster, "t")) >= 3)
 
 
@@ -77,14 +82,13 @@ def test_paths_name_fields_with_dots(cluster, caplog) -> None:
         assert rounds(cluster, server.url, items=r"a\.b")[3:] == [b"3"]
 
 
-@pytest.mark.parametrize("options", [{"next_page": "nxt"}, {"id": ["id", "nxt"]}])
-def test_path_that_never_matches_is_reported(cluster, caplog, options: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"next_page": "nxt"}, {"id": ["id", "nxt"]}, {"cursor": {"a": "nxt"}}])
+def test_path_that_never_matches_fails(cluster, options: dict[str, Any]) -> None:
     with serving(answering({"rows": [{"id": 1}], "next": None})) as server:
-        rounds(cluster, server.url, items="rows", next_page="next")
-        assert not caplog.messages
-        rounds(cluster, server.url, items="rows", **options)
-    [message] = caplog.messages
-    assert "there is no 'nxt' in an object with" in message
+        with pytest.raises(ConnectorError, match="'nxt'"):
+            rounds(cluster, server.url, items="rows", **options)
+        server.answer = answering({"rows": [{"id": 1}], "previous": None})  # a last page may omit the field
+        assert rounds(cluster, server.url, items="rows", next_page="next") == [b'{"id": 1}']
 
 
 def test_follows_next_links(cluster) -> None:
@@ -313,11 +317,14 @@ def test_empty_page_does_not_end_the_poll(options) -> None:
         assert polled(connectors.http(server.url, items="data", **options), None)[0] == [1, 2]
 
 
-def test_endless_empty_pages_end_with_a_warning(monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+def test_endless_empty_pages_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_source, "EMPTY_PAGES_MAX", 3)
-    with serving(lambda request: (200, {"link": f"<{request.target}x>; rel=next"}, b"[]")) as server:
-        assert polled(connectors.http(server.url), None)[0] == []
-    assert len(server.requests) == 3 and "stopped paging after 3 consecutive empty pages" in caplog.text
+    with (
+        serving(lambda request: (200, {"link": f"<{request.target}x>; rel=next"}, b"[]")) as server,
+        pytest.raises(ConnectorError, match="3 consecutive pages were empty"),
+    ):
+        polled(connectors.http(server.url), None)
+    assert len(server.requests) == 3
 
 
 def test_last_page_without_a_cursor_is_not_written_again() -> None:
@@ -333,12 +340,6 @@ def test_last_page_without_a_cursor_is_not_written_again() -> None:
         assert items == [7, 7, 7]
         last += [7, 8]
         assert polled(source, position)[0] == [7, 8]
-
-
-def test_misspelled_cursor_path_is_reported(caplog) -> None:
-    with serving(answering({"data": [1], "next": "a"})) as server:
-        polled(connectors.http(server.url, items="data", cursor={"after": "nxet"}), None)
-    assert "an object with 'data', 'next' has no value at 'nxet'" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -363,14 +364,19 @@ def test_link_header_spellings(link) -> None:
         (204, "", b"", []),
         (203, "application/json", b' \n["\xc3\xa4"]', ["\xe4"]),
         (200, "application/json", '["\xe4"]'.encode("utf-8-sig"), ["\xe4"]),
-        (200, "application/json", '["\xe4"]'.encode("utf-16"), ["\xe4"]),
-        (200, "application/json; charset=ISO-8859-1", b'["\xe4"]', ["\xe4"]),
         (200, "application/x-ndjson", b'{"n":1}\r\n\r\n{"n":2}\n', [{"n": 1}, {"n": 2}]),
     ],
 )
 def test_successful_responses(status: int, content_type: str, body: bytes, expected) -> None:
     with serving(lambda request: (status, {"content-type": content_type}, body)) as server:
         assert polled(connectors.http(server.url), None)[0] == expected
+
+
+def test_other_encoding_must_be_named(cluster) -> None:
+    with serving(lambda request: (200, {}, b'["\xe4"]')) as server:
+        with pytest.raises(ConnectorError, match="--encoding"):
+            rounds(cluster, server.url)
+        assert rounds(cluster, server.url, encoding="cp1252") == ['"\xe4"'.encode()]
 
 
 @pytest.mark.parametrize("id", ["id", None])
@@ -398,15 +404,13 @@ def test_cursor_with_link_header_reads_each_page_once(cluster, id, is_newest_fir
 
 
 @pytest.mark.parametrize(("id", "last", "count"), [("id", 4, 4), (None, 2, 2), (None, 4, 2)])
-def test_page_that_links_to_itself(cluster, caplog, id, last: int, count: int) -> None:
+def test_page_that_links_to_itself(cluster, id, last: int, count: int) -> None:
     def answer(request: Request) -> Answer:
         return answering([{"id": min(len(server.requests), last)}], link='</?scroll=a>; rel="next"')(request)
 
-    with serving(answer) as server:
-        assert [json.loads(value)["id"] for value in rounds(cluster, server.url, id=id)] == [1, 2, 3, 4][
-            :count
-        ]
-    assert ("set id=" in caplog.text) == (count < last)
+    with serving(answer) as server, fails_if(count < last, "--id"):
+        rounds(cluster, server.url, id=id)
+    assert [json.loads(value)["id"] for value in values(cluster, "t")] == [1, 2, 3, 4][:count]
 
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/json", "application/x-jsonlines"])
@@ -459,11 +463,13 @@ def test_tied_cursor_values_lose_no_linked_items(id, is_inclusive: bool, is_newe
     assert len(server.requests) < 2 * len(times)
 
 
-@pytest.mark.parametrize(("times", "count"), [([1, 2, 3, 3, 3, 4], 5), ([1, 2, 3, 4, 4], 5)])
-def test_cursor_that_is_stuck_on_a_full_page_is_reported(caplog, times: list[int], count: int) -> None:
+@pytest.mark.parametrize(("times", "count"), [([1, 2, 3, 3, 3, 4], 5), ([1, 2, 3, 4, 4], 5), ([5, 5], 2)])
+def test_cursor_that_is_stuck_on_a_full_page_fails(cluster, times: list[int], count: int) -> None:
     with serving(by_time(times, is_inclusive=True, links=False)) as server:
-        assert len(polled(connectors.http(server.url, id="id", cursor={"since": "-1.at"}), None)[0]) == count
-    assert ("cannot advance past a page" in caplog.text) == (count < len(times))
+        for _ in range(2):
+            with fails_if(count < len(times), "full page"):
+                rounds(cluster, server.url, id="id", cursor={"since": "-1.at"})
+            assert len(values(cluster, "t")) == count
 
 
 @pytest.mark.parametrize(
@@ -543,20 +549,97 @@ def test_first_page_under_another_url_is_not_written_again() -> None:
         assert polled(connectors.http(server.url), None)[0] == [1, 2]
 
 
+ITEMS = [{"id": number} for number in range(1, 26)]
+
+
+def api(parameter: str, start_of: Any, fields_of: Any, past_end: int = 200) -> Any:
+    """Serve `ITEMS`, ten to a page. The functions get the parameter's value, and the index of the next item."""
+
+    def answer(request: Request) -> Answer:
+        start = start_of(query_of(request).get(parameter))
+        content = {"rows": ITEMS[start : start + 10], **fields_of(start + 10)}
+        return 200 if content["rows"] else past_end, {}, json.dumps(content).encode()
+
+    return answer
+
+
+def from_one(page: str | None) -> int:
+    return 10 * int(page or 1) - 10
+
+
+def at(offset: str | None) -> int:
+    return int(offset or 0)
+
+
+BY_PAGE, BY_OFFSET = {"page_parameter": "p"}, {"offset_parameter": "skip"}
+# Each server, the options that read all of it, and whether it tells a source without them of the other pages.
+APIS = {
+    "silent": (api("p", from_one, lambda end: {}), BY_PAGE, False),
+    "from_zero": (api("p", lambda page: 10 * int(page or 0), lambda end: {}), BY_PAGE, False),
+    "clamped": (api("p", lambda page: min(20, from_one(page)), lambda end: {}), BY_PAGE, False),
+    "not_found": (api("p", from_one, lambda end: {"count": 25}, 404), BY_PAGE, True),
+    "pages": (api("p", from_one, lambda end: {"page": end // 10, "pages": 3}, 400), BY_PAGE, True),
+    "total": (api("skip", at, lambda end: {"meta": {"count": 10, "total": 25}}), BY_OFFSET, True),
+    "has_more": (api("skip", at, lambda end: {"hasMore": end < 25}, 400), BY_OFFSET, True),
+    "unknown_token": (
+        api("after", at, lambda end: {"next_cursor": end if end < 25 else None}),
+        {"cursor": {"after": "next_cursor"}},
+        True,
+    ),
+    "cursor": (api("cursor", at, lambda end: {"meta": {"next_cursor": str(end) * (end < 25)}}), {}, False),
+    "token": (api("pageToken", at, lambda end: {"nextPageToken": end} if end < 25 else {}), {}, False),
+    "link": (
+        api("skip", at, lambda end: {"_links": {"next": {"href": f"?skip={end}" * (end < 25)}}}),
+        {},
+        False,
+    ),
+}
+
+
+@pytest.mark.parametrize("id", ["id", None])
+@pytest.mark.parametrize("name", APIS)
+def test_all_pages_are_read_once_or_the_poll_fails(cluster, name: str, id: str | None) -> None:
+    answer, options, tells = APIS[name]
+    with serving(answer) as server:
+        if tells:
+            assert len(polled(connectors.http(server.url, items="rows", next_page=""), None)[0]) == 10
+            with pytest.raises(ConnectorError, match="not all pages can be read"):
+                rounds(cluster, server.url, items="rows", id=id)
+        assert list(map(json.loads, rounds(cluster, server.url, items="rows", id=id, **options))) == ITEMS
+
+
+def test_ignored_page_parameter_fails(cluster) -> None:
+    with (
+        serving(APIS["silent"][0]) as server,
+        pytest.raises(ConnectorError, match="ignores the parameter 'page'"),
+    ):
+        rounds(cluster, server.url, items="rows", page_parameter="page")
+
+
+def test_numbers_of_the_data_are_no_totals(cluster) -> None:
+    with serving(answering({"rows": [1], "order": {"total": 59}, "next_update": "soon"})) as server:
+        assert rounds(cluster, server.url, items="rows") == [b"1"]
+        server.answer = answering({"total": 59, "has_more": True})
+        assert len(rounds(cluster, server.url)) == 2
+
+
 @pytest.mark.parametrize(
-    ("fields", "options", "count", "warns"),
+    ("options", "expected"),
     [
-        ({"next": "/?page=2"}, {}, 2, False),
-        ({"_links": {"next": {"href": "?page=2"}}}, {}, 2, False),
-        ({"next": "/?page=2"}, {"next_page": ""}, 1, False),
-        ({"has_more": False, "next": None, "next_update": "soon"}, {}, 1, False),
-        ({"meta": {"hasMore": True}}, {}, 1, True),
-        ({"nextPageToken": "2"}, {}, 1, True),
-        ({"nextPageToken": "2"}, {"cursor": {"page": "nextPageToken"}}, 2, False),
+        ({"id": "id"}, [1, 2, 3]),
+        ({"cursor": {"since": "-1.id"}}, [1, 2, 3]),
+        ({"append": True}, [1, 2, 1, 2, 3]),
     ],
 )
-def test_next_page_in_the_body_is_followed_or_reported(cluster, caplog, fields, options, count, warns):
-    pages = {"/": {"rows": [1], **fields}, "/?page=2": {"rows": [2]}}
-    with serving(lambda request: answering(pages[request.target])(request)) as server:
-        assert len(rounds(cluster, server.url, items="rows", **options)) == count
-    assert ("http-items-missed" in caplog.text) == warns
+def test_poll_stops_before_it_repeats_items(cluster, options: dict[str, Any], expected: list[int]) -> None:
+    def answer(request: Request) -> Answer:
+        return answering(ITEMS[at(query_of(request).get("since")) : count])(request)
+
+    count = 2
+    with serving(answer) as server:
+        rounds(cluster, server.url)
+        count = 3
+        with pytest.raises(ConnectorError, match=r"--id.*cursor.*--append"):
+            rounds(cluster, server.url)
+        found = rounds(cluster, server.url, 1 if "append" in options else 2, **options)
+    assert [json.loads(value)["id"] for value in found] == expected
