@@ -116,8 +116,8 @@ def test_sample_decides_for_the_rest_of_a_large_file(cluster, first, last, expec
     ("days", "query", "expected"),
     [
         ([["4"], ["YES", "NO"]], "SELECT COUNT(*) FROM t WHERE x = 4", 1),
-        ([["pending"], ["4", "5"]], "SELECT SUM(x) FROM t", 9),
-        ([["4"], ["5", "unread"]], "SELECT SUM(x) FROM t", 9),
+        ([["pending"], ["4", "5"]], "SELECT SUM(TRY_CAST(x AS INT)) FROM t", 9),
+        ([["4"], ["5", "unread"]], "SELECT SUM(TRY_CAST(x AS INT)) FROM t", 9),
         ([["4"], ["unread", "5"]], "SELECT COUNT(*) FROM t WHERE x = 'unread'", 1),
         ([["4"], ["unread", "5"]], "SELECT COUNT(*) FROM t WHERE x <> 'unread'", 2),
         ([["NO"], ["YES", "NO"]], "SELECT COUNT(*) FROM t WHERE x = 'NO'", 2),

@@ -153,7 +153,7 @@ def copy_during(steps: Iterator[None], generator: random.Random, paths: str) -> 
             is_running = next(steps, False) is None
 
     def interleaved(function):
-        return lambda *arguments: take(generator.random() < rate) or function(*arguments)
+        return lambda *args, **kwargs: take(generator.random() < rate) or function(*args, **kwargs)
 
     with pytest.MonkeyPatch.context() as patch:
         for owner, name in [
