@@ -46,12 +46,12 @@ from streamlog.streams.deployment.replay_limits import (
     warn_of_compacted_streams,
 )
 from streamlog.streams.deployment.survey import survey
-from streamlog.streams.deployment.table_outputs import TableOutputs
+from streamlog.streams.deployment.table_outputs import TableOutputs, holds_rows
 from streamlog.streams.deployment.upgrade import upgrade, upgrade_forms
 from streamlog.streams.rows.topology import changelog_topic, topics_of, upstream_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.builder import ProgramBuilder
@@ -90,7 +90,33 @@ class Deployment:
         findings = [
             self._with_loss(self._with_possible_remedies(self._if_computable(each))) for each in findings
         ]
-        return Plan(self._name, tuple(findings))
+        computed = [each.name for each in findings if each.is_safe and each.kind in COMPUTED]
+        replaced = self.replaced_moves(
+            {name for store in computed for name in rebuilt_together(self.parts, store)}
+        )
+        return Plan(
+            self._name,
+            tuple(each for each in findings if each.kind is not Kind.WAITING or each.name not in replaced),
+        )
+
+    def replaced_moves(self, rebuilt: Collection[str]) -> list[str]:
+        """Return the repartition topics of the old version whose waiting records a rebuild makes unnecessary.
+
+        The steps after them are unknown, so every store and output that has their inputs must be part of the rebuild.
+        """
+        moves = known_manifest(self.parts, self.facts).moves
+        needing = [
+            node
+            for node in self._program.topology.nodes
+            if (node.kind == "to" and not holds_rows(node))
+            or (node.store and node.store.name in self.parts.stores and node.store.name not in rebuilt)
+        ]
+        inputs = [f"stream({topic!r}" for topic in topics_of(upstream_of(needing))]
+        return [
+            topic
+            for topic in self.facts.waiting.keys() - self.parts.moves.keys()
+            if rebuilt and moves.get(topic) and not any(source in moves[topic] for source in inputs)
+        ]
 
     def _if_computable(self, finding: Finding) -> Finding:
         """Make a finding safe if a start can resolve it by a rebuild that loses nothing and repeats no effect."""

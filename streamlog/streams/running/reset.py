@@ -32,7 +32,7 @@ from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.backfills import Backfills
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, rebuild_changes, retire, store_changes
-from streamlog.streams.deployment.findings import Kind
+from streamlog.streams.deployment.findings import REBUILD, Kind
 from streamlog.streams.deployment.incomplete_windows import Cutoff, find_cutoffs, keep_old_windows
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
@@ -81,7 +81,7 @@ from streamlog.streams.running.replay import (
 from streamlog.streams.running.run_state import RunState, open_engine
 from streamlog.streams.running.table_logs import choose_table_logs
 from streamlog.streams.running.topics import make_computed_outputs
-from streamlog.streams.running.waiting_records import process_waiting, waiting_ends
+from streamlog.streams.running.waiting_records import move_topics, process_waiting, waiting_ends
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.replaced_rows import STORE_PREFIX
@@ -254,7 +254,8 @@ def rebuild(
     part = PartialTopology(program, cluster, [*lasts, *sinks])
     again = _replaying(program, part)
     copartitioning.share_with(again.name)
-    skipped = waiting_ends(program, part.nodes, committed)  # the new state includes those records
+    moves = [*move_topics(program, part.nodes), *deployment.replaced_moves(names)]
+    skipped = waiting_ends(cluster, moves, committed)  # the new state includes those records
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     graces = _continued_graces(deployment, names, publishes=bool(sinks))
@@ -473,18 +474,23 @@ def _rebuilt_with_new_inputs(
 ) -> tuple[list[str], set[str]]:
     """Return the stores to rebuild, and the new inputs that they join with records that were read before.
 
-    Those inputs are read to their ends, so all other stores that read them are rebuilt too.
+    Those inputs are read to their ends, so all other stores that read them are rebuilt too. So are the earlier stores
+    that the same edit has made unusable.
     """
     parts = deployment.parts
     stores = program.topology.stores
     known = known_manifest(parts, deployment.facts).inputs
     new = parts.inputs - known.keys() if deployment.facts.committed else set()
+    refused = {
+        each.name for each in deployment.plan().findings if not each.is_safe and REBUILD in each.remedies
+    }
     names = set(first_names)
     while True:
         names = {name for first in names for name in rebuilt_together(parts, first)}
         joins = [node for node in upstream_of(stores[name][1] for name in names) if node.meets]
         joined = set(topics_of(upstream_of(joins))) & new
         readers = {name for name in parts.stores if joined.intersection(parts.stores[name].inputs)}
+        readers |= refused & {before for name in names for before in parts.stores[name].upstream}
         if readers <= names:
             return sorted(names), joined
         names |= readers

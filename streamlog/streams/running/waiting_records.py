@@ -31,21 +31,21 @@ from streamlog.streams.running.replay import PartialTopology
 from streamlog.streams.running.run_state import RunState
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import TopicPartition
     from streamlog.streams.deployment.lifecycle import Deployment
     from streamlog.streams.running.runnable import RunnableProgram
 
 
-def waiting_ends(
-    program: RunnableProgram, nodes: Iterable[Node], committed: Mapping[TopicPartition, int]
-) -> Offsets:
-    """Return the end offsets of the partitions that have unprocessed records, in the repartition topics of some steps."""
-    cluster = program.cluster
-    topics = {
-        repartition_topic(program.name, node.name) for node in nodes if isinstance(node, RepartitionNode)
-    }
+def move_topics(program: RunnableProgram, nodes: Iterable[Node]) -> list[str]:
+    """Return the repartition topics of some steps."""
+    return [repartition_topic(program.name, node.name) for node in nodes if isinstance(node, RepartitionNode)]
+
+
+def waiting_ends(cluster: Cluster, topics: Iterable[str], committed: Mapping[TopicPartition, int]) -> Offsets:
+    """Return the end offsets of the partitions that have unprocessed records, in some topics."""
     ends: Offsets = {}
-    for topic in sorted(topics.intersection(cluster.topics)):
+    for topic in sorted(set(topics).intersection(cluster.topics)):
         for part in cluster.topic(topic):
             if part.high_watermark > committed.get(part.topic_partition, 0):
                 ends.setdefault(topic, {})[part.number] = part.high_watermark
@@ -61,11 +61,12 @@ def process_waiting(
     """
     cluster, nodes, committed = program.cluster, program.topology.nodes, deployment.facts.committed
     children = children_of(nodes).__getitem__
-    moves = [node for node in upstream_of([*rebuilt, *published]) if isinstance(node, RepartitionNode)]
-    waiting: list[Node] = [
-        move
-        for move in moves
-        if any(count_records(cluster, topic, committed) for topic in waiting_ends(program, [move], committed))
+    existing = set(cluster.topics)
+    waiting = [
+        node
+        for node in upstream_of([*rebuilt, *published])
+        for topic in move_topics(program, [node])
+        if topic in existing and count_records(cluster, topic, committed)
     ]
     # The output of a rebuilt table only loses updates.
     after = reached(rebuilt, children)

@@ -420,10 +420,16 @@ def shapes(edit):
         moved = orders.repartition(2)
         summing(app, edit(moved)), counting(app, moved), moved.to("events")
 
+    def unnamed_distinct(app, orders):
+        summing(app, edit(orders).distinct(col.n, within="1d"))
+
     def alone(app, orders):
         summing(app, edit(orders))
 
-    return {build.__name__: build for build in (after_distinct, before_distinct, shared_repartition, alone)}
+    return {
+        build.__name__: build
+        for build in (after_distinct, before_distinct, shared_repartition, unnamed_distinct, alone)
+    }
 
 
 @pytest.mark.parametrize("is_edited", [True, False])
@@ -431,13 +437,26 @@ def shapes(edit):
 def test_a_rebuild_after_a_stop_under_traffic_loses_and_repeats_nothing(cluster, shape, is_edited):
     stopped_under_traffic(cluster, shapes(lambda orders: orders.filter(col.n > -1))[shape])
     build = shapes(lambda orders: orders.filter(col.n > (0 if is_edited else -1)))[shape]
-    version(cluster, build).reset("firsts" if shape == "before_distinct" else "sums")
+    version(cluster, build).reset("sums")
     app = run(cluster, build)
     fresh = {row["n"]: (key, row, time) for key, row, time in reversed(ORDERS + LATER)}
     counted = list(fresh.values()) if "distinct" in shape else ORDERS + LATER
     assert sum(latest(cluster, "sums").values()) == sum(by_city(counted).values())
-    assert shape == "alone" or len(written(cluster, "events")) == len(counted)
+    assert shape in ("alone", "unnamed_distinct") or len(written(cluster, "events")) == len(counted)
     assert shape != "shared_repartition" or app.store("seen") == dict.fromkeys(KEYS, 4)
+
+
+@pytest.mark.parametrize("name", ["sums", None])
+def test_an_aggregate_can_be_added_after_a_stop_under_traffic(cluster, name):
+    def build(**more):
+        return lambda app, orders: (
+            orders.group_by(col.city).aggregate(*[name] * bool(name), rows=count(), **more).to("out")
+        )
+
+    stopped_under_traffic(cluster, build())
+    run(cluster, build(n=sum_(col.n)))
+    assert {city: row["n"] for city, row in latest(cluster, "out").items()} == by_city(ORDERS + LATER)
+    assert sum(row["rows"] for row in latest(cluster, "out").values()) == len(ORDERS + LATER)
 
 
 def test_a_failure_is_in_the_flow_until_the_next_start(cluster):
