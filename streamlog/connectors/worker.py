@@ -40,7 +40,7 @@ from streamlog.connectors.running.positions import check_positions_topic, keep_p
 from streamlog.connectors.running.requests import ask_workers, handle_requests
 from streamlog.connectors.running.resending import resend
 from streamlog.connectors.running.sink_connector import SinkConnector
-from streamlog.connectors.running.source import as_source
+from streamlog.connectors.running.source import Source, as_source
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
@@ -359,7 +359,7 @@ class Worker:
         for failure in self.failures.values():
             raise failure
         for connector in self._connectors.values():
-            if connector.state == FINISHED and isinstance(connector.subject, FileSource):
+            if connector.state == FINISHED and isinstance(connector.subject, Source):
                 connector.subject.check_complete()
 
     def close(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from streamlog import Cluster, connectors
+from streamlog.connectors.settings import endpoints
 from tests.promises.archives import execute, open_after
 
 STATEMENTS = """
@@ -39,3 +40,27 @@ def start_imports() -> None:
         run_import(cluster)
         for name in ("versions", "worth"):
             assert len(list(cluster.sql(f"SELECT * FROM {name}"))) == 2
+
+
+PLAIN_TABLES = {
+    "numbered": "id INTEGER PRIMARY KEY, n INT",
+    "named": "id TEXT PRIMARY KEY, n INT",
+    "keyless": "k, n",
+}
+
+
+def run_plain_import(cluster: Cluster, table: str, **options: object) -> int:
+    """Run `streamlog connect sqlite:///shop.db TABLE`, and return the number of records."""
+    with connectors.Worker(cluster) as worker:
+        endpoints.add(worker, table, "sqlite:///shop.db", table, options)
+        worker.run(stop_at_end=True)
+        return worker.copied
+
+
+def start_plain_imports() -> None:
+    """Import two rows of each table without options."""
+    with open_after(0, num_partitions=2) as cluster:
+        for table, columns in PLAIN_TABLES.items():
+            execute("shop.db", f"CREATE TABLE {table} ({columns})")
+            execute("shop.db", f"INSERT INTO {table} VALUES (1, 10), (2, 20)")
+            run_plain_import(cluster, table)

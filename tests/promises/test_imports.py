@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
+from streamlog.errors import ConnectorError
 from tests.promises.archives import WITHOUT_DESCRIPTIONS, archives, execute, extract, open_after
-from tests.promises.imports import run_import
+from tests.promises.imports import PLAIN_TABLES, run_import, run_plain_import
 
 
 @pytest.mark.parametrize("archive", archives("imports"), ids=lambda path: path.parent.name)
@@ -37,3 +39,22 @@ def test_import_with_its_sink_and_queries_resumes(archive, tmp_path, monkeypatch
             (4, "b", 4, 0),
             (6, "a", 6.5, 0),
         ]
+
+
+def test_imports_without_options_keep_their_keys(tmp_path, monkeypatch):
+    extract(Path(__file__).parent / "6771d1de" / "plain-imports.zip", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    for table in PLAIN_TABLES:
+        execute("shop.db", f"INSERT INTO {table} VALUES (3, 30)")
+        execute("shop.db", f"DELETE FROM {table} WHERE n = 10")
+    with open_after(1, sync="off") as cluster:
+        with pytest.raises(ConnectorError, match="add --poll id "):
+            run_plain_import(cluster, "numbered")
+        for table, options, count, keys, rows in (
+            ("numbered", {"poll": "id", "settle_ms": 0}, 1, {b"1", b"2", b"3"}, [10, 20, 30]),
+            ("named", {}, 2, {b"1", b"2", b"3"}, [20, 30]),
+            ("keyless", {}, 1, {None}, [10, 20, 30]),
+        ):
+            assert [run_plain_import(cluster, table, **options) for _ in range(2)] == [count, 0]
+            assert {record.key for record in cluster.topic(table).read()} == keys
+            assert sorted(row.n for row in cluster.sql(f"SELECT n FROM {table}")) == rows

@@ -26,7 +26,7 @@ from tests.promises.directories import write_directories
 from tests.promises.events import start_events
 from tests.promises.exports import start_exports
 from tests.promises.files import start_files
-from tests.promises.imports import start_imports
+from tests.promises.imports import start_imports, start_plain_imports
 from tests.promises.indexed_topics import start_indexed_topics
 from tests.promises.jobs import start_jobs, start_periodic_jobs
 from tests.promises.offline_partitions import start_offline_partitions
@@ -75,6 +75,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "jobs": start_jobs,
         "offline-partitions": start_offline_partitions,
         "periodic-jobs": start_periodic_jobs,
+        "plain-imports": start_plain_imports,
         "positions": start_positions,
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
         "query-rules": start_query_rules,

@@ -48,7 +48,7 @@ from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import closest, plural
 from streamlog.files.column_types import native_headers
 from streamlog.record import Headers, Record
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime
 from streamlog.values import descriptions
 from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER, with_finite_numbers
@@ -147,6 +147,8 @@ class TableSource(Source):
         self._topic = ""
         self._excluded = excluded
         self._is_same = is_same
+        self._failures: dict[str, str] = {}
+        """The error of each table that the latest pass could not copy."""
         sa.event.listen(database.engine, "connect", database.configure_reading)
 
     def attach(self, destination: Destination) -> None:
@@ -191,17 +193,36 @@ class TableSource(Source):
                 if self._names == [ALL] and current != previous:
                     self._warn_of_missing_tables(current, position)
                 previous = current
-                if self._excluded:
-                    found = list(map(self._table, current.values()))
-                    self._excluded.check_found((table.clause.name, table.types) for table in found)
-                for topic, name in current.items():
-                    yield from self._copy(self._table(name), topic, position)
+                yield from self._copy_all(current, position)
                 next_ms = now_ms() + max(PAUSE_MS, PAUSE_FACTOR * (now_ms() - began_ms))
                 yield [], position
                 while now_ms() < next_ms:
                     yield [], position
         finally:
             self._database.close()
+
+    def check_complete(self) -> None:
+        if self._failures:
+            problems = "; ".join(f"table {name}: {error}" for name, error in self._failures.items())
+            raise ConnectorError(f"the copy is incomplete: {problems}")
+
+    def _copy_all(self, names: dict[str, str], position: TrackedPosition) -> Iterator[Batch]:
+        """Yield the changes of the table of each topic. One of several tables that fails is tried in the next pass."""
+        logged, self._failures = self._failures, {}
+
+        if self._excluded:  # a misspelled name must stop all tables, since any of them may have the column
+            found = map(self._table, names.values())
+            self._excluded.check_found((table.clause.name, table.types) for table in found)
+        for topic, name in names.items():
+            try:
+                yield from self._copy(self._table(name), topic, position)
+            except ConnectorError as error:
+                if len(names) == 1:
+                    raise
+                self._database.close()  # SQLite may have a temporary copy of the table
+                self._failures[name] = str(error)
+                if logged.get(name) != str(error):
+                    Logger("streamlog.connectors").log(WARNING, "skipped table %s: %s", name, error)
 
     def _warn_of_missing_tables(self, current: dict[str, str], position: TrackedPosition) -> None:
         """Warn of topics whose tables no longer exist. Their rows are kept, because they may be the only copy."""
@@ -247,7 +268,6 @@ class TableSource(Source):
             if name not in known and not database.is_case_sensitive:
                 name = next((other for other in known if other.lower() == name.lower()), name)
             clause = sa.table(sa.quoted_name(name, True), schema=schema)
-            self._dialect.check_visible(connection, clause)
             keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
             self._excluded.check_needed(keys, name)
             invisible = self._dialect.invisible_columns(connection, clause, keys)
@@ -380,14 +400,15 @@ class TableSource(Source):
     def _excluded_names(
         self, table: _Table, topic: str, position: TrackedPosition, names: list[str]
     ) -> list[str]:
-        """Return the excluded ones of a table's columns. Raise `ConnectorError` if one may have been renamed."""
+        """Return the excluded ones of a table's columns. Raise `ConfigError` if one may have been renamed."""
         name, field = table.clause.name, f"excluded {topic}"
         excluded = [column for column in names if self._excluded.matches(column, name)]
         for column in position.get(field, ()):
             if self._excluded.matches(column, name) and column.casefold() not in map(str.casefold, names):
-                raise ConnectorError(
+                raise ConfigError(
                     f"table {name!r} has lost the excluded column {column!r}. If it was renamed, exclude its new "
-                    f"name. Exclude the old one only for the tables that still have it, as TABLE.{column}"
+                    f"name. Exclude the old one only for the tables that still have it, as TABLE.{column}",
+                    option="exclude",
                 )
         if excluded != position.get(field, []):
             _set(position, field, excluded)
@@ -412,6 +433,7 @@ class TableSource(Source):
             self._dialect.snapshot(connection, table.clause) as rows,
             connection.execute(select.select_from(rows), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
+            self._dialect.check_visible(connection, table.clause)  # the query's lock now keeps the policies
             names = [*map(str, result.keys())]
             names[len(names) - len(doubles) :] = table.rounded  # the later value of a name takes effect
             excluded = excluded_of(names)

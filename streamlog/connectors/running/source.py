@@ -64,6 +64,9 @@ class Source:
     def report_unread(self) -> None:
         """Warn about input that is left for a later run. This is called when the connector finishes."""
 
+    def check_complete(self) -> None:
+        """Raise `ConnectorError` if the finished run has left out a file or table, so that the others could continue."""
+
 
 class CustomSource(Source):
     """A user's function or object. Any members of `Source` that it has replace the defaults."""

@@ -26,3 +26,14 @@ def test_csv_without_format_gets_a_hint(cli):
 
 def test_topic_pattern_gets_a_hint(cli):
     cli("connect", "ch.*", "sqlite:///o.db").failed(2, "DATABASE ch sqlite:///o.db --all-tables")
+
+
+def test_table_that_cannot_be_imported_is_named_and_the_others_are_copied(cli):
+    url = "sqlite:///a.db"
+    run(url, "CREATE TABLE a (k TEXT PRIMARY KEY)", "INSERT INTO a VALUES (NULL), (NULL)")
+    run(url, "CREATE TABLE b (n INT)", "INSERT INTO b VALUES (1)")
+    result = cli("connect", url, "t", "--all-tables")
+    assert result.code == 1 and "incomplete: table a: " in result.err and "copied 1 record " in result.text
+    run(url, "UPDATE a SET k = rowid")
+    result = cli("connect", url, "t", "--all-tables")
+    assert (result.code, result.err) == (0, "") and "copied 2 records" in result.text

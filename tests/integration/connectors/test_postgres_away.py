@@ -41,7 +41,9 @@ def test_sink_retries_until_the_server_is_available(server: Server, caplog: pyte
         assert status.state == "RETRYING" and "geheim" not in status.error
         server.start()
         waiting.until(lambda: worker.status()[0].records == 1, seconds=20)
-        worker.source("from", connectors.query(server.url, "orders", column="n", settle_ms=1), to="back")
+        worker.source(
+            "from", connectors.query(server.url, "orders", column="n", key="n", settle_ms=1), to="back"
+        )
         worker.run(stop_at_end=True)
         assert [record.value for record in cluster.topic("back")[0].read()] == [b'{"key":"1","n":1}']
 
