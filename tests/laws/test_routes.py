@@ -392,12 +392,12 @@ def test_integer_alongside_a_decimal_is_divided_as_one(scene, expression, is_per
         ),
     },
 )
-def test_equal_values_are_one_key_or_warn(scene, warned, spellings, query):
+def test_equal_values_are_one_key(scene, spellings, query):
     select, count = query
     scene.fill(dataclass(type(spellings[0])), spellings)
     assert scene.sql(f"SELECT a FROM ({select})") == [(count,)]
     scene.sql(f"CREATE TABLE answer AS {select}")
-    assert scene.sql("SELECT a FROM answer") == [(count,)] or "keys-with-mixed" in "".join(warned.take())
+    assert scene.sql("SELECT a FROM answer") == [(count,)]
 
 
 @cells(field=ORDERED)

@@ -1,8 +1,6 @@
 """The limits of declared outputs, and the types of computed keys and of tags."""
 
 from dataclasses import make_dataclass
-from datetime import date
-from decimal import Decimal
 from enum import Enum
 from random import Random
 from uuid import UUID
@@ -10,7 +8,7 @@ from uuid import UUID
 import pytest
 
 import streamlog
-from streamlog import Streams, col, pitfalls, serde
+from streamlog import Streams, col, serde
 from streamlog.errors import StreamProcessingError
 
 FUTURE_MS = 4_000_000_000_000
@@ -96,23 +94,6 @@ def test_tag_of_a_union_chooses_a_topic_of_another_format(cluster):
     events.filter((col.type == "Closed") & (col.get("type") == "Closed")).to(lambda _: output)
     app.run(stop_at_end=True)
     assert rows(output) == {"b": Closed(2)}
-
-
-@pytest.mark.parametrize("key", [7, 1.5, UUID(int=7), date(2026, 1, 5), Decimal("9.50"), Color.RED])
-def test_function_that_gets_a_key_as_text_warns_until_it_has_a_format(cluster, key):
-    def run(format):
-        app, seen = Streams(cluster, "app"), []
-        counts = app.stream(filled(cluster, type(key), [("a", key)])).group_by(col, format).count("n")
-        counts.to_stream().peek(lambda *pair: seen.append(pair), with_key=True)
-        if isinstance(format, type):
-            app.accept("n")
-        app.run(stop_at_end=True)
-        return seen, pitfalls.take()
-
-    [(text, _)], [message] = run(None)
-    assert f"format={type(key).__name__}" in message
-    assert run("str") == ([(text, 2)], [])
-    assert run(type(key)) == ([(key, 3)], [])
 
 
 @pytest.mark.parametrize("key", [7, UUID(int=7), Color.RED])

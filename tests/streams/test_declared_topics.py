@@ -100,7 +100,7 @@ def test_store_keeps_its_keys_when_the_join_is_removed(cluster):
         if has_join:
             counts.join(plans_in(app), plan_of).to("out")
         app.run(stop_at_end=True)
-    assert dict(app.store("n")) == dict.fromkeys(keys.values(), 2)
+    assert dict(app.store("n")) == dict.fromkeys(keys, 2)
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,10 @@ import json
 from collections import Counter
 from dataclasses import make_dataclass
 
-from streamlog import max_
+from streamlog import col, max_
+from tests.streams.remedies.applications import start_over
 from tests.streams.remedies.shop import follows
-from tests.streams.scenes import latest
+from tests.streams.scenes import latest, send
 
 
 def highest(of):
@@ -35,3 +36,13 @@ def key_class_changed(shop, way):
         return
     counts = {json.loads(key)["n"]: count for key, count in latest(shop.cluster, "out").items()}
     assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
+
+
+@follows("a row of a table needs a key")
+def table_without_keys(shop):
+    send(shop.cluster, "stock", [(None, {"id": "a"})])
+    shop.error(shop.run, lambda app, _: app.table("stock", key="str", value="json").to("out"))
+    fixed = start_over(
+        shop, lambda app, _: app.stream("stock", value="json").rekey(col.id).to_table().to("out")
+    )
+    assert fixed == {"a": {"id": "a"}}

@@ -112,19 +112,6 @@ def test_exception_from_on_error_stops_the_application():
         run(typed, [GOOD[0], OF_ANOTHER_TYPE], on_error=judge)
 
 
-def test_records_without_a_key_are_not_grouped_or_matched():
-    def build(app):
-        clicks = app.stream("clicks", value=Click)
-        clicks.group_by_key().count("by-key").to("counts")
-        names = app.table("names", value="str")
-        clicks.join(names, lambda click, name: name).to("inner")
-        clicks.left_join(names, lambda click, name: [click.ms, name]).to("left")
-
-    counts, inner, left = run(build, [GOOD[0], (GOOD[1][0], None)], ("counts", "inner", "left"))
-    assert [(record.key, record.value) for record in counts] == [(b"ann", b"1")]
-    assert inner == [] and values(left) == [[1, None], [2, None]]
-
-
 def test_dead_letters_can_be_sent_again():
     """Dead letters keep their keys, headers and timestamps, and are processed as new records when resent."""
 

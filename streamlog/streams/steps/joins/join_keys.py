@@ -203,7 +203,7 @@ class SpellingCheck:
 def guarded(result: T, *sides: StreamOrTable) -> T:
     """Apply `guard` to the result of a join by key."""
     has_windows = any(getattr(side, "windows", None) for side in sides)
-    guard(result.node, result.program, [side.key_format for side in sides], has_windows)
+    guard(result.node, result.program, [side.key_format for side in sides], has_windows, is_by_key=True)
     return result
 
 
@@ -235,11 +235,13 @@ def guard_merge(node: Node, program: ProgramBuilder, formats: list[Format], resu
     node.open = open
 
 
-def guard(node: Node, program: ProgramBuilder, formats: list[Format], has_windows: bool) -> None:
+def guard(
+    node: Node, program: ProgramBuilder, formats: list[Format], has_windows: bool, is_by_key: bool = False
+) -> None:
     """Add the check for missing keys and a `SpellingCheck` to the node of a join, whose parents are the two sides."""
     if not program.hooks.checks_keys:
         return
-    needs_keys = [not (parent.is_table or has_computed_keys(parent)) for parent in node.parents]
+    needs_keys = [is_by_key and not (parent.is_table or has_computed_keys(parent)) for parent in node.parents]
     open_join = node.open
 
     def open(task: Task) -> Operate:

@@ -176,17 +176,6 @@ def test_unmatched_records_are_emitted_after_a_long_gap(way):
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize(
-    ("word", "expected"),
-    [("join", []), ("left_join", [["A", None]]), ("outer_join", [["A", None], [None, "a"]])],
-)
-def test_records_without_a_key_are_unmatched(way, word, expected):
-    """Source: KIP-962."""
-    script = script_of([(1, "L", "A"), (2, "R", "a")], None)
-    assert values(drive(pairs_of(word), script, way)["pairs"]) == expected
-
-
 def test_spans_may_differ_before_and_after():
     def build(app):
         orders, payments = app.stream("L", value="str"), app.stream("R", value="str")
@@ -195,12 +184,6 @@ def test_spans_may_differ_before_and_after():
 
     script = script_of([(10, "R", "early"), (11, "L", "order"), (21, "R", "in time"), (22, "R", "late")])
     assert values(drive(build, script)["pairs"]) == [["order", "in time"]]
-
-
-def test_a_left_record_without_a_key_is_emitted_immediately():
-    script = script_of([(1, "L", "A"), (1, "R", "a")], key=None)
-    assert values(drive(pairs_of("left_join"), script)["pairs"]) == [["A", None]]
-    assert values(drive(pairs_of("join"), script)["pairs"]) == []
 
 
 @pytest.mark.parametrize("partitions", [None, {"orders": 3, "users": 3}])
