@@ -90,9 +90,13 @@ def check_topics(tables: list[Table]) -> None:
             )
 
 
-def check_publishable(connection: Any, tables: list[Table], publication: str | None) -> None:
-    """Raise `ConfigError` if the log would not report the changes to all rows of a table under its name."""
-    names = {table.root.oid: table.name for table in tables}
+def check_publishable(
+    connection: Any, tables: list[Table], names: dict[int, str], publication: str | None
+) -> None:
+    """Raise `ConfigError` if the log would not report the changes to all rows of a table under its name.
+
+    `names` has all configured tables by OID, including those that are about to be added.
+    """
     for table in tables:
         ancestors = [
             oid for (oid,) in connection.execute(_ANCESTORS, {"oid": table.root.oid}) if oid in names

@@ -202,6 +202,7 @@ class PostgresSource(Source):
         self._details: dict[str, Any] = {}
         self._details_ms = 0
         self._warnings: list[str] = []
+        self._listed: dict[int, str] = {}
         self._topic_rows: dict[str, TopicRows] = {}
         self._logged: list[Relation] = []
         """The definitions in the log since the last check that differ from the catalog's."""
@@ -261,7 +262,7 @@ class PostgresSource(Source):
                     self._topic_rows.popitem()[1].close()
 
     def _check_excluded(self, catalog: Catalog) -> None:
-        relations = [table.relation for table in catalog.tables()]
+        relations = [table.relation for table in catalog.referenced_first()]
         self._excluded.check_found(
             (
                 relation.name,
@@ -274,6 +275,7 @@ class PostgresSource(Source):
         self, connection: Any, exclusions: Exclusions, position: Position | None
     ) -> Generator[Batch]:
         catalog = self._catalog(connection, exclusions, self._names, position)
+        self._listed = {table.root.oid: table.name for table in catalog.tables()}
         if self._excluded:
             self._check_excluded(catalog)
         added = []
@@ -400,7 +402,7 @@ class PostgresSource(Source):
         return [names[name] for name in position["tables"]]
 
     def _check_tables(self, connection: Any, tables: list[Table]) -> None:
-        checks.check_publishable(connection, tables, self._publication)
+        checks.check_publishable(connection, tables, self._listed, self._publication)
         if self._publication is not None:
             checks.check_published(connection, self._publication, tables)
         checks.check_topics(tables)
@@ -560,7 +562,7 @@ class PostgresSource(Source):
         if cause := self._table_problem(tables, position):
             raise _changes_lost(cause)
         checks.check_topics(tables)
-        checks.check_publishable(connection, tables, self._publication)
+        checks.check_publishable(connection, tables, self._listed, self._publication)
         self._warn(checks.limitations(connection, tables, self._publication is None))
         defaults = self._columns(connection, catalog).store(catalog.referenced_first(), position)
         earlier = dict(enumerate(msgspec.convert(position.get("layouts", []), list[layouts.Layout])))

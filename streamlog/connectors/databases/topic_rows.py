@@ -113,7 +113,7 @@ class TopicRows:
         elif other := self._other_connector(location):
             if is_new:
                 return False
-            problem = f"they cannot be told apart from those of connector {other!r}"
+            problem = f"they cannot be distinguished from those of connector {other!r}"
         elif table in self._keyless:
             problem = "they have no keys"
         else:

@@ -12,6 +12,7 @@ from streamlog.connectors.databases import postgres_snapshot, postgres_source, t
 from streamlog.connectors.running.source_part import SourcePart
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
+from tests.connectors.importing import copy
 from tests.integration.connectors.postgres_database import Tables, server, tables
 from tests.support.waiting import until
 
@@ -280,7 +281,9 @@ def test_rows_of_another_database_are_never_deleted(server, capture, tmp_path) -
         shard.tables.run("UPDATE t SET id = id + 10")
         assert [capture.run(), shard.run("shard")] == [5, 5]
         assert capture.migrate(REREAD["renamed"]) == 5
-        with pytest.raises(ConnectorError, match=r"told apart from those of connector 'shard'; .* new topic"):
+        with pytest.raises(
+            ConnectorError, match=r"distinguished from those of connector 'shard'; .* new topic"
+        ):
             capture.migrate(["TRUNCATE t", ROWS])
     assert all(record.value for record in capture.cluster.topic("t").read())
     capture.topic = "fresh"
@@ -325,6 +328,19 @@ def test_source_stops_for_a_change_that_it_cannot_follow(capture, statement, mes
     capture.run()
     with pytest.raises(ConnectorError, match=message):
         capture.migrate([statement], is_running)
+
+
+def test_new_child_table_is_listed(capture) -> None:
+    capture.create()
+    capture.run()
+    with pytest.raises(ConnectorError, match="list them too"):
+        capture.migrate(
+            ["CREATE TABLE child (PRIMARY KEY (id)) INHERITS (t)", "INSERT INTO child VALUES (9)", WRITE]
+        )
+    assert (
+        copy(capture.cluster, connectors.postgres(capture.tables.url, ["t", "child"]), name="capture").copied
+        == 2
+    )
 
 
 def test_lost_key_is_restored(capture) -> None:
