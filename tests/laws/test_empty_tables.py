@@ -3,10 +3,7 @@
 import sqlite3
 from contextlib import closing
 
-import pytest
-
 from streamlog import connectors
-from streamlog.errors import ConnectorError
 from tests.laws.cells import cells
 
 SELECTED_ON_KAFKA = []
@@ -71,14 +68,13 @@ def test_first_row_can_have_a_newer_column(cluster, key, source):
 
 
 @cells(source=SOURCES, sample=2)
-def test_table_that_was_emptied_keeps_its_columns(cluster, source, warned):
+def test_table_that_was_emptied_gets_new_rows_and_columns(cluster, source, warned):
     execute("app.db", "CREATE TABLE t (id INTEGER PRIMARY KEY, note TEXT)")
     execute("app.db", "INSERT INTO t VALUES (1, 'a')")
     run(cluster, source, "t")
     execute("copy.db", "DELETE FROM t")
     execute("app.db", "ALTER TABLE t ADD COLUMN day DATE")
     execute("app.db", "INSERT INTO t VALUES (2, 'b', '2026-01-05')")
-    with pytest.raises(ConnectorError, match="has no column 'day'"):
-        run(cluster, source, "t")
-    expected = "[sink-table-incomplete]", "ADD COLUMN day DATE"
-    assert all(message.endswith(expected) for message in warned.take())
+    run(cluster, source, "t")
+    assert (2, "2026-01-05") in execute("copy.db", "SELECT id, day FROM t")
+    assert all(message.endswith("[sink-table-incomplete]") for message in warned.take())

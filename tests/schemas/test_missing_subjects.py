@@ -48,14 +48,14 @@ def test_equal_keys_of_two_versions_are_one_key(remote, subject, is_deleted, cap
 
 
 @pytest.mark.parametrize("part", ["key", "value"])
-def test_eight_bytes_get_one_warning_and_need_no_subject(mock, remote, part, tmp_path, caplog):
+def test_eight_bytes_are_plain_data_if_the_subjects_cannot_be_read(mock, remote, part, tmp_path, caplog):
     mock.overrides[".* /subjects/.*"] = 403, {}
     with remote.producer() as producer:
         for number in (0, 1):
             data = ((number + 1) << 24).to_bytes(8, "big")
             producer.send("t", **{"value": b"{}", part: data}, partition=number)
     run_sink(remote, tmp_path)
-    assert caplog.text.count(f"Such {part}s are written undecoded") == 1
+    assert not caplog.text
 
 
 def test_older_version_is_found_without_a_lookup(mock, remote):

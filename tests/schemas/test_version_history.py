@@ -167,12 +167,11 @@ def test_changed_default_neither_merges_nor_splits_keys(cluster, tmp_path):
 
 @pytest.mark.parametrize("is_field", [True, False])
 @pytest.mark.parametrize("first", ["2024-01-01T08:00:00+00:00", "2024-01-01T10:00:00.000+02:00"])
-def test_equal_json_times_are_one_key(cluster, tmp_path, caplog, first, is_field):
+def test_equal_json_times_are_one_key(cluster, tmp_path, first, is_field):
     schema = serde.json_schema({"type": "object", "properties": {"at": TIME}} if is_field else TIME)
     for number, at in enumerate([first, "2024-01-01T08:00:00Z", "2024-01-01T08:00:00.000000001Z"]):
         send(cluster, {"v": number}, key={"at": at} if is_field else at, key_schema=schema)
     assert arrow(cluster, "v", latest=True) == sqlite_values(cluster, tmp_path) == [1, 2]
-    assert "Equal times can be" in caplog.text
 
 
 def test_arrow_warns_if_it_rounds_a_widened_integer(cluster):

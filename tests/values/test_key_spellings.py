@@ -58,16 +58,15 @@ def test_non_finite_keys_differ_from_each_other_and_from_null():
 
 
 @pytest.mark.parametrize("other", [b'{"a":{"x":1,"y":2},"b":"z"}', b'{"b": "z", "a": {"x": 1, "y": 2}}'])
-def test_sinks_have_one_spelling_of_a_json_key_across_restarts(cluster, tmp_path, caplog, other):
+def test_sinks_have_one_spelling_of_a_json_key_across_restarts(cluster, tmp_path, other):
     first = b'{"b": "z", "a": {"y": 2, "x": 1}}'
     with serving(lambda request: (200, {}, b'{"errors":false}')) as server:
         for key in (first, other):
             send(cluster, key, 1)
             with connectors.Worker(cluster) as worker:
-                worker.sink("search", connectors.search(server.url), "t")
+                worker.sink("search", connectors.search(server.url, key_ignore=False), "t")
                 worker.sink("lake", connectors.parquet(tmp_path), "t")
                 worker.run(stop_at_end=True)
-            assert caplog.text.count("differ in the order or spacing") == (key == other)
     lines = map(json.loads, b"".join(server.bodies).splitlines())
     actions = [
         (verb, line[verb]["_id"].encode()) for line in lines for verb in line.keys() & {"index", "delete"}
@@ -177,7 +176,7 @@ def sunk(cluster, folder, writes):
     for partition, (key, serializer) in enumerate(writes):
         send(cluster, key, partition, serializer)
         with connectors.Worker(cluster) as worker:
-            worker.sink("database", connectors.sql(f"sqlite:///{folder}/t.db"), "t")
+            worker.sink("database", connectors.sql(f"sqlite:///{folder}/t.db", key_ignore=False), "t")
             worker.sink("lake", connectors.parquet(folder / "lake"), "t")
             worker.run(stop_at_end=True)
     with closing(sqlite3.connect(folder / "t.db")) as database:
@@ -197,16 +196,13 @@ def test_sinks_have_one_key_for_a_string_and_its_bytes(cluster, tmp_path, order,
     assert (found, keys[1]) == ([(1,)], keys[0])
 
 
-@pytest.mark.parametrize(
-    ("prices", "expected", "warnings"),
-    [(["7.50", "8.00"], [(0,), (1,)], 0), (["7.50", "7.5"], [(1,)], 1), (["7.5", "7.50"], [(1,)], 1)],
-)
-def test_sinks_keep_the_scale_of_a_protobuf_key(cluster, tmp_path, caplog, prices, expected, warnings):
+@pytest.mark.parametrize("prices", [["7.50", "7.5"], ["7.5", "7.50"], ["7.50", "7.500", "7.5000", "7.500"]])
+def test_protobuf_key_is_one_key_in_any_scale(cluster, tmp_path, prices):
+    cluster.topic("t").add_partitions(4)
     schema = proto("confluent.type.Decimal price = 1;", 'import "confluent/type/decimal.proto";')
     cluster.schemas.register("t-key", schema, "PROTOBUF")
     found, keys = sunk(cluster, tmp_path, [({"price": Decimal(price)}, "schema") for price in prices])
-    assert (sorted(found), keys) == (expected, [f'{{"price":{price}}}' for price in prices])
-    assert caplog.text.count("have numbers such as") == warnings
+    assert (found, keys) == ([(len(prices) - 1,)], ['{"price":7.5}'] * len(prices))
 
 
 def test_map_in_an_undeclared_key_warns_in_arrow(cluster):

@@ -36,7 +36,7 @@ from streamlog.files.column_types import HEADER, SCHEMA_TYPES
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import DecodedColumn, may_be_registered
-from streamlog.schemas.registry import Registry, json_of, with_data
+from streamlog.schemas.registry import Registry, if_available, json_of, with_data
 from streamlog.schemas.tables import key_shapes
 from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import TypeShape, to_json
@@ -107,7 +107,7 @@ def _unknown_ids(
     ):
         return {}
     known = set(decoded.failures).union(*(group.rows for group in decoded.groups))
-    has_subject = cache(lambda topic: registry.latest(f"{topic}-{part}") is not None)
+    has_subject = cache(lambda topic: any(if_available(lambda: [registry.latest(f"{topic}-{part}")])))
     errors = {}
     for row, record in enumerate(records):
         if row not in known and (data := getattr(record, part)) is not None:

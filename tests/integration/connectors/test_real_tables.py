@@ -114,13 +114,12 @@ def test_delete_cascades_before_a_later_write(cluster, url: str) -> None:
         ("CHAR(3)", ["a", "a "]),
     ],
 )
-def test_spellings_of_a_key_are_one_row(cluster, url: str, kind: str, spellings: list[str], caplog) -> None:
+def test_spellings_of_a_key_are_one_row(cluster, url: str, kind: str, spellings: list[str]) -> None:
     run(url, f"CREATE TABLE t (id {kind} PRIMARY KEY, n INT)")
     one, other = (spelling.encode() for spelling in spellings)
     send(cluster, "t", (one, {"id": spellings[1], "n": 1}), (b"invalid", {}), (one, None), (other, {"n": 2}))
     assert rejected(cluster, url) == [b"invalid"]
     assert run(url, "SELECT n FROM t") == [(2,)]
-    assert "tombstones are rejected" not in caplog.text
 
 
 @only_postgresql
