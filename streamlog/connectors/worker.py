@@ -159,6 +159,9 @@ class Worker:
         if isinstance(source, FileSource):
             is_filtered = checked.transform is not None or checked.predicate is not None
             source.earlier_reads = EarlierReads(self._cluster, name, to, is_filtered)
+            for other in self._connectors.values():
+                if isinstance(other.subject, FileSource) and other.topics == [to]:
+                    source.earlier_reads.add_sibling(other.subject.earlier_reads, other.subject.listing)
         kind = SharedSourceConnector if is_partitioned else SourceConnector
         self._add(kind(self._cluster, name, checked, source, destination))
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
@@ -70,8 +70,14 @@ class EarlierReads:
         self._topic = topic
         self.is_filtered = is_filtered
         self._is_append = False
+        self._siblings: dict[str, Callable[[], Listing]] = {}
         self.logs_of_others: list[Log] = []
         """The logs that the topic's other sources had read when `resume` was called."""
+
+    def add_sibling(self, other: EarlierReads | None, listing: Callable[[], Listing]) -> None:
+        """Note a source of the topic that the same worker has added earlier. It may not have stored a position yet."""
+        if other is not None and not (other.is_filtered or self.is_filtered):
+            self._siblings[other._name] = listing
 
     def resume(
         self, position: Position, listing: Listing, options: FileOptions, has_generated_name: bool
@@ -82,6 +88,10 @@ class EarlierReads:
         shares = has_generated_name or position.get(SHARES_FIELD, False)
         files = _Files(listing, here)
         logs = logs_in(position)
+        for other, other_listing in () if logs or shares else self._siblings.items():
+            paths = {os.path.realpath(file.path) for file in other_listing().files}
+            for file in (file for file in listing.files if os.path.realpath(file.path) in paths):
+                raise self._copied_twice(other, f"also copies {file.path}")
         origin = _origin_of(position, here)
         has_moved = origin.store != here.store
         changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}

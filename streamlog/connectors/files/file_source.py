@@ -273,7 +273,7 @@ class FileSource(Source):
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        listing = self._listing()
+        listing = self.listing()
         names = (self.destination.connector, self.destination.topic) if self.destination else ("", "")
         position = upgraded_files(position or {}, *names, listing.targets)
         if self.earlier_reads is not None:
@@ -298,12 +298,13 @@ class FileSource(Source):
             if self._repeated_keys is not None:
                 self._repeated_keys.close()
 
-    def _listing(self) -> Listing:
+    def listing(self) -> Listing:
+        """Scan the source's paths."""
         return Listing(self._paths, self._hidden, self._options.may_rotate, self._options.wide_encoding)
 
     def _scan(self) -> Listing:
         self._last_rows.start_scan()
-        listing = self._listing()
+        listing = self.listing()
         self._links = listing.links
         self._unmatched = listing.unmatched
         self._earlier_files = None

@@ -60,7 +60,7 @@ class TableFiles(FileSource):
         self._check_declared_key(destination)
         self._read_limits(destination)
 
-    def _listing(self) -> Listing:
+    def listing(self) -> Listing:
         return Listing(self._paths, self._hidden, encoding=self._options.wide_encoding)
 
     def may_exceed(self, size: int) -> bool:
@@ -77,15 +77,15 @@ class TableFiles(FileSource):
         destination.open_table(destination.topic)
         position = {**(position or {}), "replaces": True}
         pause = runtime_of(destination.cluster).waiter()
-        listing = self._listing()
+        listing = self.listing()
         while not IS_STOPPING.get()():
             for records in self._changes(destination, listing):
                 yield records, position
-            while (latest := self._listing()).files == listing.files:
+            while (latest := self.listing()).files == listing.files:
                 yield [], position
             while latest.files != listing.files and not IS_STOPPING.get()():  # an export is being written
                 pause.wait(QUIET_MS)
-                listing, latest = latest, self._listing()
+                listing, latest = latest, self.listing()
 
     def _changes(self, destination: Destination, listing: Listing) -> Iterator[list[Record]]:
         """Yield the differences. Deletions come first, because a new row may reuse a unique value."""
@@ -119,7 +119,7 @@ class TableFiles(FileSource):
                     self._skip(file, error)
                     self._reports.flush()
                     return
-            if self._listing().files != listing.files:
+            if self.listing().files != listing.files:
                 return
             destination.describe(destination.topic, described_files(self._options.key, is_table=True))
             if destination.misfits is not None:

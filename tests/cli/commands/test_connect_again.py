@@ -199,3 +199,12 @@ def test_only_a_stopped_connector_can_be_deleted():
 def test_topic_named_like_a_removal_is_still_copied(copy, topic):
     copy("sales/january.csv", topic)
     assert copy(topic, "./out.txt") == 3
+
+
+def test_second_connector_of_one_worker_stops_before_the_first_has_a_position():
+    with streamlog.open(":memory:") as cluster, connectors.Worker(cluster) as worker:
+        worker.source("first", connectors.files("sales/"), to="t")
+        worker.source("second", connectors.files("sales/february.csv"), to="t")
+        with pytest.raises(ConnectorError, match="'first' also copies sales/february"):
+            worker.run(stop_at_end=True)
+        assert worker.copied == 5
