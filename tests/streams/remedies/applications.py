@@ -359,15 +359,16 @@ def open_shops(shop, time_ms=START, **options):
     send(shop.cluster, "shops", [(key, {"id": key}, time_ms) for key in KEYS], **options)
 
 
-@follows("To use the current rows")
+@follows("To join the latest row instead", "To use the current rows")
 def rows_of_that_time_compacted(shop):
     open_shops(shop), shop.run(joining()), open_shops(shop, START + DAY), open_shops(shop, START + DAY)
     app = shop.run(joining())
     shop.cluster.clean()
     shop.call(shop.error(app.reset, "totals"), CALL, app=app)
     message = shop.error(app.reset, "totals", publish=True)
+    shop.error(shop.app(joining(), on_error="skip").reset, "totals", publish=True)
     shop.check(app, totals(shop.sales))
-    app = shop.app(joining(quoted(message, r"join app\.(\w+)")))
+    app = shop.app(joining(quoted(message, r"use app\.(\w+)")))
     app.reset("totals", publish=True)
     shop.check(app, totals(shop.sales))
 
@@ -411,7 +412,8 @@ def other_partitioner_corrected(shop):
     more = [(f"shop-{number}", {"n": 1}, START + DAY) for number in range(20)]
     send(shop.cluster, "shops", more, partitioner="murmur2"), send(shop.cluster, "sales", more)
     shop.error(shop.run, joining())
-    app = shop.run(repartitioned)
+    app = shop.app(repartitioned)
+    app.reset("totals", publish=True)
     shop.check(app, totals(shop.sales + more))
 
 

@@ -1,5 +1,6 @@
 """Follow the advice about lookups that find another version of a row."""
 
+from streamlog import Streams
 from tests.streams.pricing import AS_OF, GONE, Pricing
 from tests.streams.remedies.shop import follows
 from tests.streams.scenes import warned
@@ -12,6 +13,9 @@ def versions_compacted(shop, way):
     pricing.pickup(0, 2)
     pricing.price_all(4, 50)
     shop.cluster.clean()
+    first = Streams(shop.cluster, "first")
+    first.stream(pricing.pickups).join(first.table(pricing.prices)).to("first")
+    shop.error(first.run, stop_at_end=True)
     if way == "global":
         assert pricing.run("global") == [50]
     elif way == "subquery":

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
@@ -402,9 +402,31 @@ def join_of_a_described_table_is_no_lookup(shop):
     assert dict(map(tuple, rows)) == {"a": totals(shop.sales)["a"]} and not rows.warnings
 
 
-@follows(
-    "if its spellings differ, DROP the query", "this query compares as bytes; DROP", "their type was unknown"
-)
+@follows("if its spellings differ, DROP the query")
+def key_spelled_differently_in_the_dialect(shop):
+    create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM items GROUP BY id"
+    options = "partitions=2, value_format='JSON'"
+    start(shop, f"CREATE TABLE items (item INT PRIMARY KEY, id STRING) WITH ({options}); {create}")
+    send(shop.cluster, "items", [("42", {"id": "a"}), ("042", {"id": "a"})])
+    shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
+    shop.sql(f"DROP TABLE totals DELETE TOPIC; {create}")
+    shop.check_table({"a": 1})
+
+
+@follows("their type was unknown when it was created")
+def keys_in_quotes(shop):
+    def build(app, _):
+        app.stream("numbers", value="json").rekey(lambda n: UUID(int=n)).map(lambda n: {"n": n}).to("ids")
+
+    create = "CREATE STREAM copy AS SELECT key AS id FROM ids"
+    send(shop.cluster, "numbers", []), shop.run(build), shop.sql(create)
+    send(shop.cluster, "numbers", [("a", 7)]), shop.run(build)
+    shop.error(shop.sql, "SELECT * FROM copy")
+    rows = shop.sql(f"DROP STREAM copy DELETE TOPIC; {create}; SELECT id FROM copy")
+    assert [str(row.id) for row in rows] == [str(UUID(int=7))]
+
+
+@follows("this query compares as bytes; DROP")
 def key_spelled_differently(shop):
     create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM items GROUP BY id"
     start(shop, f"CREATE TABLE items (item INT PRIMARY KEY, id STRING) WITH (partitions=2); {create}")
@@ -493,7 +515,7 @@ def table_key_without_a_type(shop):
     shop.sql(f"DROP TABLE rates; {declare.format('INT')}; CREATE STREAM copy {join}")
     check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 2])
     join = join.replace("r.n", "r.rate")
-    table = quoted(shop.error(shop.sql, f"CREATE TABLE other {join}"), r"join (\(SELECT.*?\))")
+    table = quoted(shop.error(shop.sql, f"CREATE STREAM other {join}"), r"join (\(SELECT.*?\))")
     shop.sql(f"CREATE TABLE other {join.replace('rates', table)}")
     check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 1], "other")
 

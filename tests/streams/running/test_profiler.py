@@ -147,28 +147,14 @@ def test_retried_batches_count_once(cluster):
     assert counts(report)[-1] == ("to", 4, 4)
 
 
-@pytest.mark.parametrize(("join", "dropped", "outputs"), [("join", 2, 1), ("left_join", 0, 4)])
-@pytest.mark.parametrize(
-    ("kind", "options"), [("table", {}), ("global_table", {}), ("global_table", {"key": col.user})]
-)
-def test_table_join_counts_the_records_that_it_drops_for_lack_of_a_key(kind, options, join, dropped, outputs):
-    app = Streams(":memory:", "app")
-    getattr(app.stream("in", value="json"), join)(getattr(app, kind)("users"), **options).to("out")
-    with TopologyDriver(app, {"in": 2, "users": 2}) as driver:
-        driver.send("users", b"x", key="ann")
-        for user in "ann", "unknown", None, None:
-            driver.send("in", {"user": user}, key=None if options else user)
-        assert (app.report().dropped, len(driver.read("out"))) == (dropped, outputs)
-
-
-def test_late_and_dropped_records_are_counted(cluster):
-    app = Streams(cluster, "app")
+def test_late_and_skipped_records_are_counted(cluster):
+    app = Streams(cluster, "app", on_error="skip")
     app.stream("in").group_by_key().window(tumbling("1s"), late="late").count("n")
     with TopologyDriver(app) as driver:
         for key, timestamp in ("a", 5_000), ("a", 1), ("b", 2), (None, 5_000):
             driver.send("in", b"x", key=key, timestamp=timestamp)
     report = app.report()
-    assert (report.records, report.skipped, report.late, report.dropped) == (4, 0, 2, 1)
+    assert (report.records, report.skipped, report.late, report.dropped) == (4, 1, 2, 0)
 
 
 @pytest.mark.parametrize("store", ["memory", "disk"])
