@@ -73,6 +73,7 @@ class TimedLookups:
             self._look_as_of_writing(rows, times, found, changes, missing)
         if not any(value is GONE for value in found):
             return rows, found
+        self._task.faults.note_lookups(self._join, [None])  # a rebuild must not replace its results with none
         for position, time_ms, value in zip(rows.order, times, found, strict=True):
             if value is GONE:
                 self._task.judge(position, self._missing_version(time_ms), self._join)
