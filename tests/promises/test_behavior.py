@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import cache
 from pathlib import Path
 
@@ -12,6 +13,25 @@ from tests.promises.behavior.programs import PROGRAMS, run_round
 
 FOLDER = Path(__file__).parent
 ARCHIVES = [path for program in PROGRAMS for path in sorted(FOLDER.glob(f"*/behavior/{program}.zip"))]
+
+UP_TO_0_4_0 = {"1fc93dee", "2b51ac24", "6f77554a", "9121895d", "ade8dc3c", "f7d9e60a"}
+# The queries of these releases keep their column types, and write a decimal key with its trailing zeros.
+EQUIVALENTS = {
+    r", tzinfo=datetime\.timezone\.utc": "",
+    r"UUID\(('.*?')\)": r"\1",
+    r"datetime\.timedelta\(seconds=(\d+)\)": r"'PT\1S'",
+}
+DECIMAL_KEYS = {"by_many", "kinds", "same_amount"}
+
+
+def comparable(name, lines):
+    """Return a query's results without the differences that depend on the release that created it."""
+    for pattern, replacement in EQUIVALENTS.items():
+        lines = [re.sub(pattern, replacement, line) for line in lines]
+    if name.split()[0] not in DECIMAL_KEYS:
+        return lines
+    without_partitions = (re.sub(r"^\[\d+, ", "[", line) for line in lines)
+    return sorted(re.sub(r"\.0+\b|(\.\d*[1-9])0+\b", r"\1", line) for line in without_partitions)
 
 
 @cache
@@ -30,6 +50,8 @@ def test_program_continues_in_the_directory_of_a_release(archive, tmp_path, monk
     if archive == FOLDER / "f7d9e60a" / "behavior" / "declarations.zip":
         # It stored neither nullability nor enum values, so these classes cannot be told from unchanged ones.
         expected = expected | {name: ["accepted"] for name in ("required", "fewer_choices", "to_enum")}
+    if archive.parents[1].name in UP_TO_0_4_0 and archive.stem in ("sql-aggregates", "sql-joins"):
+        found, expected = ({name: comparable(name, one[name]) for name in one} for one in (found, expected))
     assert found == expected
 
 
