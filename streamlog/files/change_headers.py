@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from streamlog.record import Headers
+from contextlib import suppress
+
+import msgspec
+
+from streamlog.record import Headers, Record
 
 
 def is_change(headers: Headers) -> bool:
@@ -18,3 +22,13 @@ def is_truncation(headers: Headers) -> bool:
 def replaces_rows(headers: Headers) -> bool:
     """Return whether a record is an update, a delete or a truncation."""
     return ("__op", b"u") in headers or ("__op", b"d") in headers or is_truncation(headers)
+
+
+def table_of(record: Record) -> str | None:
+    """Return the table named in a record's key, if any."""
+    if record.key is None or b"__table" not in record.key:
+        return None
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        table = msgspec.json.decode(record.key, type=dict[str, msgspec.Raw]).get("__table")
+        return None if table is None else msgspec.json.decode(table, type=str)
+    return None

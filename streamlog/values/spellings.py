@@ -1,13 +1,10 @@
-"""The spellings of equal keys: in the versions of a schema, and with numbers such as 1 and 1.0."""
+"""The spellings of equal keys: in the versions of a schema, and with decimals and times in other forms."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime, time, timezone
+from collections.abc import Callable, Sequence
 from decimal import Decimal
-from math import copysign
-from operator import not_
 from typing import Any, Final
 
 from streamlog.values.class_fields import DATACLASS_WITH_PSEUDO_FIELDS, declared_fields
@@ -140,90 +137,5 @@ def omitted_default(key: Any, stored: Any) -> str | None:
     return omitted_default(list(key.values()), [stored.get(name) for name in key])
 
 
-class NumberSpellings:
-    """Detects computed keys whose numbers or times are spelled so that equal ones can have different bytes.
-
-    The spelling of a computed key is part of the output and of stored state, so it cannot be normalized.
-    """
-
-    def __init__(self, types_in: Callable[[Sequence[Any]], set[type]]) -> None:
-        """`types_in` returns the types of the values in a column."""
-        self._types_in = types_in
-        self._examples: dict[tuple[Any, ...], dict[str, Any]] = {}
-        """For each position within a key, a number of each spelling that has been seen there."""
-
-    @property
-    def has_numbers(self) -> bool:
-        """Whether any key has had a number."""
-        return bool(self._examples)
-
-    def conflict(self, keys: Sequence[Any], position: tuple[Any, ...] = ()) -> tuple[Any, Any] | None:
-        """Add keys, and return two values with conflicting spellings if there have been any.
-
-        One time with an offset or one -0.0 is a conflict, because another step may compute its equal.
-        """
-        kinds = self._types_in(keys)
-        for kind in kinds & {tuple, list, dict}:
-            some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
-            for step, column in _columns(some, kind):
-                if found := self.conflict(column, (*position, step)):
-                    return found
-        for kind in kinds - {int, str, bytes}:
-            if found := _unusual(keys, kind, len(kinds) > 1):
-                return found
-        if kinds.isdisjoint((int, float, Decimal, bool)):
-            return None
-        seen = self._examples.setdefault(position, {})
-        if bool in kinds:
-            seen["boolean"] = True
-        if int in kinds and "integer" not in seen:
-            seen["integer"] = next(key for key in keys if type(key) is int)
-        if float in kinds and "whole" not in seen:
-            floats = [key for key in keys if type(key) is float]
-            seen["float"] = floats[0]
-            if (whole := next(filter(float.is_integer, floats), None)) is not None:
-                seen["whole"] = whole
-        for number in (key for key in keys if type(key) is Decimal) if Decimal in kinds else ():
-            _note_decimal(seen, number)
-        pairs = [("integer", "whole"), ("integer", "shortest"), ("float", "shortest")]
-        pairs += [("boolean", "integer"), ("boolean", "whole"), ("boolean", "shortest")]
-        if "padded" in seen and _scale(seen["padded"]) > _scale(seen["shortest"]):
-            pairs.append(("shortest", "padded"))
-        return next(
-            (
-                (seen[spelling], seen[other])
-                for spelling, other in pairs
-                if spelling in seen and other in seen
-            ),
-            None,
-        )
-
-
-def _unusual(keys: Sequence[Any], kind: type, is_mixed: bool) -> tuple[Any, Any] | None:
-    """Return the first time with an offset or negative zero among the keys of a type, as a conflict."""
-    values: Iterable[Any] = (key for key in keys if type(key) is kind) if is_mixed else keys
-    if issubclass(kind, (datetime, time)):
-        return next(((at, at) for at in values if at.tzinfo is not timezone.utc and at.utcoffset()), None)
-    zeros = filter(not_, values) if kind in (float, Decimal) else ()
-    return next(((zero, abs(zero)) for zero in zeros if copysign(1, zero) < 0), None)
-
-
-def _columns(keys: Sequence[Any], kind: type) -> Iterable[tuple[Any, Sequence[Any]]]:
-    if kind is dict:
-        return [(name, [key.get(name) for key in keys]) for name in set().union(*keys)]
-    return enumerate(zip(*keys, strict=False))
-
-
 def _scale(number: Decimal) -> int:
     return -int(number.as_tuple().exponent)
-
-
-def _note_decimal(seen: dict[str, Any], number: Decimal) -> None:
-    """Keep the decimal with the smallest scale, and the one with the largest that ends in a zero."""
-    if not number.is_finite():
-        return
-    _, digits, exponent = number.as_tuple()
-    if "shortest" not in seen or not number.same_quantum(seen["shortest"]):
-        seen["shortest"] = min(seen.get("shortest", number), number, key=_scale)
-    if not digits[-1] and ("padded" not in seen or -int(exponent) > _scale(seen["padded"])):
-        seen["padded"] = number

@@ -14,7 +14,6 @@ import pytest
 import streamlog
 from streamlog import Streams, connectors, serde
 from streamlog.values.keys import written_key
-from streamlog.values.spellings import NumberSpellings
 from tests.connectors.http_server import serving
 from tests.schemas.samples import CITY, ID, field, proto, record, rows
 
@@ -31,25 +30,6 @@ def cluster():
 def send(cluster, key, partition, key_serializer=None):
     with cluster.producer(key_serializer=key_serializer, value_serializer="json") as producer:
         producer.send("t", {"n": partition}, key, partition=partition)
-
-
-@pytest.mark.parametrize(
-    ("batches", "conflict"),
-    [
-        ([[1], [2.0]], (1, 2.0)),
-        ([[("a", {"n": 1})], [("b", {"n": 1.0})]], (1, 1.0)),
-        ([[PADDED], [HALF]], (HALF, PADDED)),
-        ([[7, SEVEN]], (7, SEVEN)),
-        ([[1, 2.5, "x", None]], None),
-        ([[1.0, 2.5]], None),
-        ([[(1, 1.0)]], None),
-        ([[PADDED, Decimal("7.25")]], None),
-        ([[SEVEN, HALF, Decimal("7.25")]], None),
-    ],
-)
-def test_conflicting_spellings_of_numbers(batches, conflict):
-    spellings = NumberSpellings(lambda column: set(map(type, column)))
-    assert repr([spellings.conflict(keys) for keys in batches][-1]) == repr(conflict)
 
 
 def test_non_finite_keys_differ_from_each_other_and_from_null():

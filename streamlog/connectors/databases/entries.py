@@ -31,7 +31,6 @@ ORIGIN: Final = ("_partition", "_offset", "_timestamp")
 """The columns that identify the record from which a row came."""
 
 _TRUNCATION: Final = ("__op", TRUNCATED)
-_TABLE_FIELD: Final = TABLE.encode()
 
 Fields = dict[str, Any]
 
@@ -122,14 +121,6 @@ def hides_key(fields: Fields, key: str | None) -> bool:
 def is_captured(record: Record) -> bool:
     """Return whether a record comes from change data capture."""
     return {"__op", "__schema"} <= dict(record.headers).keys()
-
-
-def table_of(record: Record) -> str | None:
-    """Return the table named in a record's key, if any."""
-    if record.key is None or _TABLE_FIELD not in record.key:
-        return None
-    table = (_object(record.key, DECODER) or {}).get(TABLE)
-    return table if isinstance(table, str) else None
 
 
 def entry_of(record: Record) -> RowEntry:

@@ -9,12 +9,13 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, entry_of, table_of
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, entry_of
 from streamlog.connectors.databases.postgres_changes import TABLE
 from streamlog.connectors.databases.table_checks import first_stored, row_key
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.schema_headers import key_schema, with_key_schema
 from streamlog.errors import ConnectorError
+from streamlog.files.change_headers import table_of
 from streamlog.record import Record
 
 

@@ -41,7 +41,6 @@ from streamlog.connectors.databases.entries import (
     RowEntry,
     entry_of,
     is_captured,
-    table_of,
 )
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.nul_characters import may_have_nul, without_nuls
@@ -71,7 +70,7 @@ from streamlog.connectors.running.sink import Batches, Repeated, Sink, Written
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.change_headers import is_change
+from streamlog.files.change_headers import is_change, table_of
 from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 

@@ -36,7 +36,6 @@ from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
-from streamlog.connectors.databases.entries import table_of
 from streamlog.connectors.files.exported_keys import UNDECIDED
 from streamlog.connectors.files.output_formats import Layout
 from streamlog.connectors.files.own_files import OwnFiles
@@ -47,6 +46,7 @@ from streamlog.connectors.running.sink import BatchLimits, CurrentRows, Sink, Wr
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError
 from streamlog.files.arrow_types import ARROW_TYPES
+from streamlog.files.change_headers import table_of
 from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
 

@@ -22,14 +22,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.services.derived_topics import readable_config
-from streamlog.connectors.databases.entries import table_of
 from streamlog.connectors.running.key_index import Entry, KeyIndex, entry_for
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.replaced_rows import has_keys
 from streamlog.connectors.running.schema_headers import OPERATION
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError
-from streamlog.files.change_headers import is_change, is_truncation, replaces_rows
+from streamlog.files.change_headers import is_change, is_truncation, replaces_rows, table_of
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Record, TopicPartition
 
@@ -90,7 +89,8 @@ class TableExport:
         Raises:
             ConnectorError: The batch changes a row, and the files cannot be replaced.
         """
-        if has_keys(polled) or None in map(attrgetter("value"), polled):  # otherwise nothing can change a row
+        # Skip the search in a bulk export of one topic without keys, unless it has captured rows.
+        if has_keys(polled) or len(self._history.topics) > 1 or (polled and is_change(polled[-1].headers)):
             runs = groupby(polled, attrgetter("topic", "headers"))
             self._tables |= {topic for (topic, headers), _ in runs if is_change(headers)}
             keyed = {record.topic for record in polled if record.key is not None} - self._tables

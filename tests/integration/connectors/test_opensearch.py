@@ -104,7 +104,7 @@ def test_an_index_for_each_day_and_data_streams(cluster, url) -> None:
         {"index_patterns": [f"{name}-stream*"], "data_stream": {}},
     )
     send(cluster, (b"k", b"x"), (None, b"y"))
-    copy(cluster, f"{url}-%Y")
+    copy(cluster, f"{url}-%Y", {"key_ignore": False})
     assert count(f"{url}-*") == 2
     with pytest.raises(ConnectorError, match="only write ops with an op_type of create are allowed"):
         copy(cluster, f"{url}-stream")
