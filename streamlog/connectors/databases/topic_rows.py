@@ -158,10 +158,10 @@ class TopicRows:
         for page in self.missing(table, keys):
             yield Deletions(Record(topic=self._topic, key=key, headers=headers) for key in page)
 
-    def _as_stored(self, key: bytes) -> bytes | None:
+    def _as_stored(self, key: bytes) -> bytes:
         if (declared := self._destination.declared_rows(self._topic)) is not None:
             with suppress(SerializationError):  # the error policy decides when the row is written
-                return declared.convert(Record(key=key, headers=(("__op", DELETED),)), False).key
+                key = declared.convert(Record(key=key, headers=(("__op", DELETED),)), False).key
         return key
 
 
