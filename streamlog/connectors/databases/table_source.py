@@ -285,7 +285,7 @@ class TableSource(Source):
         is_first = before is None or before["id"] != topic_id
         if is_first and before is not None:
             ImportedRows(position, before["id"]).clear()
-        elif not is_first and before != now:
+        elif before is not None and before != now:
             raise ConnectorError(
                 f"topic {topic!r} holds the table {before['table']!r}; import {now['table']!r} into another topic"
             )
