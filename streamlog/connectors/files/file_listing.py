@@ -12,6 +12,7 @@ from glob import escape, glob, has_magic
 from stat import S_ISDIR, S_ISLNK, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
 
+from streamlog.connectors.files.file_names import is_log_path, rotation_rank
 from streamlog.files.dated_names import DatedName
 
 INODES: Final = 1 << 64
@@ -62,6 +63,24 @@ def in_date_order(files: list[ListedFile]) -> list[ListedFile]:
     for name, file in sorted(zip(names, files, strict=True), key=lambda pair: pair[0].dates):
         by_series.setdefault(name.series, deque()).append(file)
     return [by_series[name.series].popleft() for name in names]
+
+
+def in_rotation_order(files: list[ListedFile], name_of: Callable[[ListedFile], str]) -> list[ListedFile]:
+    """Sort the files of each log by their names, since compression gives old lines a new modification time.
+
+    Each log keeps its positions in the list. `name_of` returns the path that a file is known to have had.
+    """
+    by_log: dict[tuple[str, str], list[tuple[tuple[int, ...], int]]] = {}
+    for index, file in enumerate(files):
+        original, rank = rotation_rank(os.path.basename(file.path))
+        by_log.setdefault((os.path.dirname(name_of(file)), original), []).append((rank, index))
+    ordered = list(files)
+    for (_, original), ranked in by_log.items():
+        # The numbers of part-1 and part-2 do not come from rotation.
+        if is_log_path(original) or any(os.path.basename(name_of(files[at])) == original for _, at in ranked):
+            for (_, position), (_, index) in zip(ranked, sorted(ranked), strict=True):
+                ordered[position] = files[index]
+    return ordered
 
 
 class Listing:

@@ -38,6 +38,20 @@ def names_before_rotation(name: str) -> list[str]:
     ]
 
 
+def rotation_rank(name: str) -> tuple[str, tuple[int, ...]]:
+    """Return a file's name before rotation, and a key that sorts the files of that log from old to new.
+
+    Dates ascend and numbers descend. A date that does not begin with its year has no order.
+    """
+    original = min(names_before_rotation(name), key=len, default=name)
+    numbers = re.findall(r"\d+", _uncompressed(name))[len(re.findall(r"\d+", original)) :]
+    if not numbers:
+        return original, (2, name == original)
+    if len(numbers[0]) >= 4 and len("".join(numbers)) >= 6:
+        return original, (0, *map(int, numbers))
+    return original, (1, -int(numbers[0]) if len(numbers) == 1 else 0)
+
+
 def series_of(path: str, original: str) -> str | None:
     """Return a path with the numbers masked that it adds to the name of `original`, or None if it adds none.
 

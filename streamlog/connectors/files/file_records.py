@@ -17,6 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from streamlog.files.bad_rows import BadRow
+from streamlog.files.container_logs import ContainerLine, container_line, joined
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
 from streamlog.files.documents import split_documents
@@ -39,6 +40,49 @@ def lines(content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     """Split content into one record per line."""
     found, size = split_lines(content, takes_line)
     return [Record(value=line, headers=headers) for line in found], size
+
+
+def container_records(
+    content: bytes, headers: Headers, takes_line: bool, takes_record: bool
+) -> tuple[list[Record], int]:
+    """Split the log of a container into one record per line of its program."""
+    found, size = split_lines(content, takes_line)
+    whole, ends = without_fragments(found, takes_line)
+    return [Record(value=line, headers=headers) for line in whole], min(size, ends[-1])
+
+
+def without_fragments(found: list[bytes], is_complete: bool) -> tuple[list[bytes], list[int]]:
+    """Join the fragments that a container runtime has written. Those of stdout and stderr can alternate.
+
+    Returns:
+        The lines before the first one that lacks its end, unless the file `is_complete`. Also, for each number of
+        them, the bytes that they occupy, or -1 if a later line is between their fragments.
+    """
+    whole: list[bytes] = []
+    ends = [0]
+    size = 0
+    pending: dict[str, tuple[int, list[ContainerLine]]] = {}
+    for line in found:
+        size += len(line) + 1
+        part = container_line(line)
+        if part is None or part.stream not in pending:
+            whole.append(line)
+            ends.append(-1)
+        if part is not None and (part.is_partial or part.stream in pending):
+            index, fragments = pending.setdefault(part.stream, (len(whole) - 1, []))
+            fragments.append(part)
+            if not part.is_partial:
+                whole[index] = joined(whole[index], fragments)
+                del pending[part.stream]
+        if not pending:
+            ends[-1] = size
+    if is_complete:
+        for index, fragments in pending.values():
+            whole[index] = joined(whole[index], fragments)
+        ends[-1] = size
+    while ends[-1] < 0:
+        del ends[-1], whole[-1]
+    return whole, ends
 
 
 def rows(content: bytes, headers: Headers, takes_line: bool, takes_record: bool) -> tuple[list[Record], int]:

@@ -30,12 +30,14 @@ from streamlog.connectors.files.csv_records import FINISHED_MS, OPEN_ROW_BYTES_M
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
 from streamlog.connectors.files.export_changes import EarlierFiles, RenamedColumns
-from streamlog.connectors.files.file_content import CHUNK_BYTES, check_utf_8, chunks_of
+from streamlog.connectors.files.file_content import CHUNK_BYTES, check_utf_8, chunks_of, head_of
 from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import (
+    BROKEN_LINK,
     ListedFile,
     Listing,
     in_date_order,
+    in_rotation_order,
     reading_order,
     reason_of,
 )
@@ -45,6 +47,7 @@ from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
     LINE_BYTES_MAX,
     Split,
+    container_records,
     json_documents,
     lines,
     rows,
@@ -79,6 +82,7 @@ from streamlog.files.bad_rows import BadRow
 from streamlog.files.binary_files import NO_NEWLINE
 from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
+from streamlog.files.container_logs import may_be_container_log
 from streamlog.files.csv_inference import AmbiguousDates, Column
 from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_reader import had_other_options
@@ -310,7 +314,10 @@ class FileSource(Source):
         self._earlier_files = None
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         files = sorted([*listing.files, *rotated], key=reading_order)
-        if self._options.key and any(self._done.get(file.path) != file for file in files):
+        unread = [file.path for file in files if self._done.get(file.path) != file]
+        if len(unread) > 1 and not all(map(self._options.holds_data, unread)):
+            files = in_rotation_order(files, self._logs.name_of)
+        if self._options.key and unread:
             files = in_date_order(files)  # the last row of a key wins, and downloads finish in any order
         self._files = {file.path: file for file in files}
         paths = self._files.keys()
@@ -328,17 +335,27 @@ class FileSource(Source):
         return listing
 
     def _report_unreadable(self, listing: Listing, rotated: list[ListedFile]) -> None:
-        """Report the paths that cannot be read. A link is not broken while its target is only rotated away."""
+        """Report the paths that cannot be read. A link may lose its target to rotation, or once that has been read."""
         rotated_away: set[str] = set()
         still_sought: set[str] = set()
+        finished: set[str] = set()
         if listing.unreadable.keys() & listing.targets:
             missing = self._logs.missing()
             for number, log in self._logs.by_number.items():
+                if log.is_unfinished or log.is_stopped:
+                    finished.discard(log.name)
+                else:
+                    finished.add(log.name)
                 if not log.is_gone:
                     (still_sought if number in missing else rotated_away).add(log.name)
             rotated_away.update(self._logs.name_of(file) for file in rotated)
         unreadable = [path for path in listing.unreadable if listing.targets.get(path) not in rotated_away]
         self._unreadable = tuple(listing.targets.get(path, path) for path in unreadable)
+        unreadable = [
+            path
+            for path in unreadable
+            if listing.unreadable[path] != BROKEN_LINK or listing.targets.get(path) not in finished
+        ]
         self._reports.keep_files({*self._files, *unreadable})
         for path in unreadable:
             may_recover = listing.targets.get(path) in still_sought
@@ -772,8 +789,11 @@ class FileSource(Source):
             if log.last_mark.position and "layout" not in log.parser:  # it was read as plain lines so far
                 records.look(next(reread()))
             return records
+        is_of_container = may_be_container_log(head_of(file))
         if options.first_line is not None:
-            return MultilineRecords(options.first_line, file, log, note_on_file)
+            return MultilineRecords(options.first_line, file, log, note_on_file, is_of_container)
+        if is_of_container:
+            return container_records
         return rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
 
     def _refined_splitter(self, split: Split, file: ListedFile, log: Log) -> Split:

@@ -17,7 +17,8 @@ from typing import Final
 from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_identity import Log
 from streamlog.connectors.files.file_listing import ListedFile
-from streamlog.connectors.files.file_records import LINE_BYTES_MAX
+from streamlog.connectors.files.file_records import LINE_BYTES_MAX, without_fragments
+from streamlog.files.container_logs import container_line, program_text
 from streamlog.files.csv_rows import split_lines
 from streamlog.files.json_logs import is_json_entry
 from streamlog.files.log_lines import header_of, line_of
@@ -31,8 +32,15 @@ class MultilineRecords:
     """A `file_records.Split` for one file, whose records each start with a line that matches a pattern."""
 
     def __init__(
-        self, first_line: re.Pattern[bytes], file: ListedFile, log: Log, note: Callable[[str], object]
+        self,
+        first_line: re.Pattern[bytes],
+        file: ListedFile,
+        log: Log,
+        note: Callable[[str], object],
+        is_of_container: bool,
     ) -> None:
+        self._is_of_container = is_of_container
+        self._starts_record = self._starts_in_container if is_of_container else first_line.search
         self._note = note
         self._first_line = first_line
         self._file = file
@@ -42,17 +50,23 @@ class MultilineRecords:
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
         lines, size = split_lines(content, takes_line)
+        ends = None
+        if self._is_of_container:
+            lines, ends = without_fragments(lines, takes_line)
+            size = min(size, ends[-1])
         if not lines:
             return [], size
-        matches = [number for number, line in enumerate(lines) if self._first_line.search(line)]
+        matches = [number for number, line in enumerate(lines) if self._starts_record(line)]
         first_match = matches[0] if matches else len(lines)
         # Lines before the first match here may continue a record that was copied while the file was idle.
         is_continuation = first_match > 0 and self._has_matched()
         bounds = [*([0] if is_continuation else range(first_match)), *matches, len(lines)]
         may_grow = not takes_record or size < len(content)
         if may_grow and (matches or is_continuation):
-            size -= sum(len(line) + 1 for line in lines[bounds[-2] :])
             del bounds[-1]
+            while ends and ends[bounds[-1]] < 0:
+                del bounds[-1]
+            size = ends[bounds[-1]] if ends else size - sum(len(line) + 1 for line in lines[bounds[-1] :])
         if bounds[-1] > first_match:
             self._log.parser[MATCHED_FIELD] = True
         if any(end - start > 1 and _is_entry(lines[end - 1]) for start, end in pairwise(bounds)):
@@ -62,6 +76,15 @@ class MultilineRecords:
             )
         values = [b"\n".join(lines[start:end]) for start, end in pairwise(bounds)]
         return [Record(value=value, headers=headers) for value in values], size
+
+    def _starts_in_container(self, line: bytes) -> bool:
+        """Match the program's text. A pattern that describes the runtime's prefix must extend into that text."""
+        part = container_line(line)
+        found = self._first_line.search(line)
+        if part is None:
+            return found is not None
+        start = line.index(b'"', len('{"log":')) + 1 if line.startswith(b"{") else len(line) - len(part.text)
+        return bool(self._first_line.search(part.text) or (found and found.end() > start))
 
     def _has_matched(self) -> bool:
         """Return whether a line before the log's position has matched."""
@@ -73,7 +96,7 @@ class MultilineRecords:
     def _has_match_before(self, position: int) -> bool:
         with open_listed(self._file) as content:
             while position > 0 and (line := content.readline(min(position, LINE_BYTES_MAX))):
-                if self._first_line.search(line.removesuffix(b"\n").lstrip(b"\0")):
+                if self._starts_record(line.removesuffix(b"\n").lstrip(b"\0")):
                     return True
                 position -= len(line)
         return False
@@ -81,6 +104,7 @@ class MultilineRecords:
 
 def _is_entry(line: bytes) -> bool:
     """Return whether a line is a log entry with its own time, rather than part of a message or stack trace."""
+    line = program_text(line)
     if line.startswith(b"{"):
         return is_json_entry(line)
     may_have_header = line[:1].isdigit() or line.startswith(b"[")

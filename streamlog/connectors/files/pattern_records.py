@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from streamlog.connectors.files.file_records import Split
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import HEADER
+from streamlog.files.container_logs import unwrapped
 from streamlog.files.continued_inference import inference_for
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_options import CsvOptions
@@ -49,8 +50,17 @@ def compile_pattern(pattern: str) -> re.Pattern[str]:
 
 def time_group(pattern: re.Pattern[str], value: bytes) -> str | None:
     """Return the group `time` of a record as it is written, or None if the record does not have it."""
-    found = pattern.search(_searched_part(pattern, value)[0])
+    found = _search(pattern, value)[0]
     return None if found is None else found.groupdict().get("time")
+
+
+def _search(pattern: re.Pattern[str], value: bytes) -> tuple[re.Match[str] | None, str, str]:
+    """Return the match and the `_searched_part`. A container's line is first tried without the runtime's prefix."""
+    for text in dict.fromkeys((unwrapped([value])[0] or b"", value)):
+        line, rest = _searched_part(pattern, text)
+        if found := pattern.search(line):
+            break
+    return found, line, rest
 
 
 def _searched_part(pattern: re.Pattern[str], value: bytes) -> tuple[str, str]:
@@ -106,8 +116,7 @@ class PatternRecords:
         return records, size
 
     def _parse(self, value: bytes) -> dict[str, str | None] | None:
-        line, rest = _searched_part(self._pattern, value)
-        found = self._pattern.search(line)
+        found, line, rest = _search(self._pattern, value)
         if found is None:
             if (line or rest) and self._note is not None:
                 message = (

@@ -510,7 +510,8 @@ def test_rotated_files_of_an_empty_log_are_read_or_reported(
     mark_as_oldest(logs / (name % 3))
     mark_as_growing(logs / other)
     assert copy(app_log) == []
-    for number, path in enumerate([name % 2, name % 1, "app.log"]):
+    older, newer = (1, 2) if "2026" in name else (2, 1)
+    for number, path in enumerate([name % older, name % newer, "app.log"]):
         append(logs / path, text(number, number + 1))
         os.utime(logs / path, (4e9 + number,) * 2)
     assert copy(app_log) == lines(0 if is_read else 2, 3)

@@ -160,17 +160,27 @@ def test_a_log_with_several_paths_is_read_once(copy, caplog):
 
 
 @pytest.mark.parametrize("has_rotated_file", [False, True])
-def test_a_deleted_target_is_reported(copy, caplog, has_rotated_file):
+@pytest.mark.parametrize("deleted", [[LOG], [LINK], [LOG, LINK]])
+@pytest.mark.parametrize("paths", ["node/containers/*.log", LINK])
+def test_deletion_after_the_last_line_is_no_error(copy, has_rotated_file, deleted, paths, caplog):
     write(LOG, 1)
-    copy()
+    copy(paths)
     if has_rotated_file:
         LOG.rename(f"{LOG}.1")
         write(LOG, 2)
-        copy()
+        copy(paths)
+    for path in deleted:
+        path.unlink()
+    assert copy(paths) == copy(paths) == []
+    assert "skipped" not in caplog.text
+
+
+def test_target_that_is_deleted_before_its_last_line_is_an_error(copy, caplog):
+    LOG.write_text("1\n2")
+    copy()
     LOG.unlink()
-    assert copy(skipped=0 if has_rotated_file else 1) == []
-    [message] = caplog.messages
-    assert ("0.log was deleted" if has_rotated_file else "web.log: it is a broken symbolic link") in message
+    assert copy(skipped=1) == []
+    assert "web.log: it is a broken symbolic link" in caplog.text
 
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="there is no /proc")
