@@ -1,14 +1,20 @@
-"""Warnings about columns and tables that change between two imports."""
+"""Columns and tables that change between two imports."""
+
+from contextlib import nullcontext
 
 import pytest
 
 import streamlog
 from streamlog import connectors, pitfalls
+from streamlog.client.declarations.descriptions import store_source_tables
 from streamlog.client.reading.newest_record import newest_record
 from streamlog.connectors.settings import endpoints
+from streamlog.errors import SqlError
+from streamlog.files.source_tables import SourceColumn, SourceTable
 from tests.connectors.databases.helpers import run
 
 RENAME = "ALTER TABLE t RENAME n TO m"
+LOST = "no longer have the column 'n'.*CREATE OR REPLACE.*COALESCE"
 VIEW = "CREATE OR REPLACE TABLE v WITH (on_change='rebuild') AS SELECT c, SUM({}) s FROM t GROUP BY c"
 
 
@@ -42,12 +48,16 @@ def result(cluster, query="SELECT s FROM v"):
 
 
 @pytest.mark.parametrize(("change", "column", "total"), [(RENAME, "m", 11), ("ALTER TABLE t DROP n", "u", 3)])
-def test_query_warns_of_a_lost_column_until_it_is_rebuilt(cluster, url, change, column, total):
+def test_query_stops_at_a_lost_column_until_it_is_rebuilt(cluster, url, change, column, total):
     connect(cluster, url, table="t")
     cluster.sql(VIEW.format("n"))
+    assert result(cluster) == (11, [])
     run(url, change)
     connect(cluster, url, table="t")
-    assert result(cluster) == (None, ["imported-column-missing"])
+    for _ in range(2):
+        with pytest.raises(SqlError, match=LOST):
+            result(cluster)
+    assert [record.value for record in cluster.topic("v").read()][-1] == b'{"s":11}'
     cluster.sql(VIEW.format(column))
     assert result(cluster) == (total, [])
 
@@ -77,7 +87,30 @@ def test_replaced_file_loses_a_column(cluster, tmp_path, format, second, is_lost
     cluster.sql(VIEW.format("n"))
     path.write_text(second)
     connect(cluster, path, replace=True, format=format)
-    assert result(cluster) == (None, ["imported-column-missing"] * is_lost)
+    with pytest.raises(SqlError, match=LOST) if is_lost else nullcontext():
+        assert result(cluster) == (None, [])
+
+
+@pytest.mark.parametrize("policy", ["", "WITH (on_error='skip')"])
+def test_stream_continues_with_both_names_of_a_column(cluster, url, policy):
+    create = f"CREATE OR REPLACE STREAM v {policy} AS SELECT id, {{}} AS s FROM t"
+    connect(cluster, url, table="t")
+    cluster.sql(create.format("n") + "; SELECT * FROM v; PAUSE v")
+    for change in "UPDATE t SET n = 7 WHERE id = 1", RENAME:
+        run(url, change)
+        connect(cluster, url, table="t")
+    with pytest.raises(SqlError, match=LOST):
+        cluster.sql("RESUME v; SELECT * FROM v")
+    cluster.sql(create.format("COALESCE(m, n)"))
+    assert sorted(row.s for row in cluster.sql("SELECT s FROM v")) == [5, 6, 6, 7, 7]
+
+
+def test_column_that_a_captured_table_still_has_is_not_lost(cluster, url):
+    connect(cluster, url, table="t")
+    columns = tuple(map(SourceColumn, ["id", "c", "n", "u", "m"]))
+    store_source_tables(cluster, "t", [SourceTable(columns, '{"id":null}', "public.t")])
+    cluster.sql(VIEW.format("m").replace("SUM", "COUNT"))
+    assert result(cluster) == (0, [])
 
 
 @pytest.mark.parametrize("poll", ["id", "u"])

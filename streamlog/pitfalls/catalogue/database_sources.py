@@ -23,11 +23,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Delete the topic if you no longer need those rows. A renamed table is imported under its new name.",
     ),
     Pitfall(
-        "imported-column-missing",
-        "A column of an imported table was renamed or dropped, and a persistent query still uses it.",
-        "Define the query with the current columns: `CREATE OR REPLACE ... WITH (on_change='rebuild') AS SELECT ...`.",
-    ),
-    Pitfall(
         "table-mixes-sources",
         "A SQL table reads a topic that several captured tables share, and none of them has its name.",
         "Name it after one of them, or capture them with `topic_per_table=True`.",

@@ -1,14 +1,15 @@
-"""Warn when an imported table loses a column that a persistent query uses."""
+"""Stop a persistent query when an imported table loses a column that it uses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from streamlog import pitfalls
-from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.declarations.descriptions import description_of, descriptions_of, source_tables_of
 from streamlog.client.reading.newest_record import newest_record
+from streamlog.errors import SqlError
 from streamlog.files.column_types import types_of
+from streamlog.files.source_tables import UNAVAILABLE
 from streamlog.sql import syntax
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.parsing.tree_transforms import parts_of
@@ -26,7 +27,7 @@ class MissingColumns:
     """A check of the last row in each batch that a query reads from an imported table."""
 
     def __init__(self, cluster: Cluster, entry: CatalogueEntry) -> None:
-        self._cluster, self._name = cluster, entry.name
+        self._cluster = cluster
         self._used = {
             topic: _used_fields(query_of(entry), topic, fields)
             for topic, fields in entry.found.items()
@@ -36,7 +37,7 @@ class MissingColumns:
         """For each topic, the timestamp of a row that has all the used columns."""
 
     def check(self, columns: Columns) -> None:
-        """Check records that were read."""
+        """Raise SqlError if records that were read, and are not yet processed, lack a column that is gone."""
         topic = columns.topic
         if not self._used.get(topic) or not columns.values or not columns.timestamps:
             return
@@ -48,14 +49,21 @@ class MissingColumns:
         newest = self._newest_row(topic)
         if newest is None:
             del self._used[topic]
-        elif missing := self._missing(topic, newest.value):
-            self._used[topic] -= missing
-            for name in sorted(missing):
-                subject = f"query {self._name}, column {name!r} of topic {topic!r}"
-                message = "the imported rows no longer have this column, so the query reads it as NULL"
-                pitfalls.warn("imported-column-missing", subject, message, count=0)
-        else:
+        elif not (missing := self._missing(topic, newest.value)):
             self._complete_ms[topic] = newest.timestamp
+        elif missing := missing - self._omitted(newest):
+            raise SqlError(
+                f"the rows of {topic} no longer have the column {min(missing)!r}. Continue the query with CREATE OR "
+                "REPLACE and the current columns. To read a renamed column from the earlier rows too, write "
+                "COALESCE(new_name, old_name)",
+                is_mistake=True,
+            )
+
+    def _omitted(self, row: Record) -> set[str]:
+        """Return the columns that a captured table has although a row may lack them, as after ADD COLUMN."""
+        (unavailable,) = json_values([dict(row.headers).get(UNAVAILABLE)])
+        captured = (table for table in source_tables_of(self._cluster, row.topic) if table.name)
+        return {column.name for table in captured for column in table.columns}.union(unavailable or ())
 
     def _missing(self, topic: str, value: bytes | None) -> set[str]:
         (row,) = json_values([value])
@@ -76,8 +84,10 @@ class MissingColumns:
 
 
 def _used_fields(query: syntax.Query, topic: str, fields: Iterable[str]) -> set[str]:
-    """Return the fields of a topic that a query names, except where it qualifies them with another source."""
+    """Return the fields of a topic that a query names, except with another source or as a fallback in COALESCE."""
     parts = list(parts_of(query))
+    calls = (part for part in parts if isinstance(part, syntax.Call) and part.name == "COALESCE")
+    fallbacks = {id(argument) for call in calls for argument in call.arguments[1:]}
     qualifiers = {"", topic.lower(), topic.lower().rpartition(".")[2]} | {
         (part.alias or "").lower()
         for part in parts
@@ -86,6 +96,8 @@ def _used_fields(query: syntax.Query, topic: str, fields: Iterable[str]) -> set[
     names = {
         part.name.lower()
         for part in parts
-        if isinstance(part, syntax.Name) and (part.source or "").lower() in qualifiers
+        if isinstance(part, syntax.Name)
+        and (part.source or "").lower() in qualifiers
+        and id(part) not in fallbacks
     }
     return {field for field in fields if field.lower() in names}
