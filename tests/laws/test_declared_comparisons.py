@@ -1,4 +1,4 @@
-"""Law 2, for the declared values that SQL reads as strings: they are compared by value, and keep their text."""
+"""Law 2, for the declared values that SQL reads as strings: they are compared by value, and keep their type."""
 
 from contextlib import closing
 from datetime import timedelta
@@ -67,7 +67,7 @@ def test_order_is_that_of_the_values(scene, form, question, is_persistent, field
     query = question.query.format(source=form.source, middle=repr(details[1]))
     kind = "TABLE" if question.is_table or form.is_table else "STREAM"
     assert answer(scene, query, kind if is_persistent else None) == sorted(
-        question.answer(*details), key=repr
+        question.answer(*field[1].values), key=repr
     )
 
 
@@ -106,19 +106,21 @@ AGGREGATED = {
 @cells(query=LARGEST, field=STRINGS)
 def test_clause_orders_by_value(scene, query, field):
     low, middle, high = fill(scene, field)
-    assert scene.sql(query.format(low=repr(low), middle=repr(middle)))[0][0] == high
+    largest = high if "STRING_AGG" in query else field[1].values[2]
+    assert scene.sql(query.format(low=repr(low), middle=repr(middle)))[0][0] == largest
 
 
 @cells(call=AGGREGATED, field=STRINGS, kind={"pull": None, "persistent": "TABLE"}, sample=14)
 def test_function_orders_by_value(scene, call, field, kind):
-    low, middle, high = fill(scene, field)
+    low, middle, _ = fill(scene, field)
     query = f"SELECT shop, {call.format(low=repr(low), middle=repr(middle))} AS a FROM items GROUP BY shop"
-    assert [result[-1] for result in answer(scene, query, kind)] == [high]
+    assert [result[-1] for result in answer(scene, query, kind)] == [field[1].values[2]]
 
 
 @cells(field=STRINGS)
 def test_maximum_of_a_table_follows_its_changes_and_keeps_its_type(scene, field):
-    _, middle, high = fill(scene, field, table=True)
+    fill(scene, field, table=True)
+    _, middle, high = field[1].values
     assert answer(scene, "SELECT shop, MAX(detail) AS a FROM items GROUP BY shop", "TABLE") == [(high,)]
     scene.source.write(None, key="r")
     assert scene.sql("SELECT a FROM result") == [(middle,)]
@@ -132,7 +134,7 @@ def test_query_that_precedes_the_records_orders_by_value(scene):
     for detail in DURATIONS.values[:2]:
         scene.source.write(model.item(detail), key="k")
         scene.run_sql()
-    assert scene.sql("SELECT a FROM result") == [("PT100S",)]
+    assert scene.sql("SELECT a FROM result") == [(timedelta(seconds=100),)]
     for seconds, count in (99, 1), (100, 0), (9, 1):
         assert len(scene.sql("SELECT a FROM result WHERE a > ?", timedelta(seconds=seconds))) == count
 
@@ -151,7 +153,9 @@ def test_duration_is_compared_with_intervals_but_not_with_numbers(scene):
 def test_nested_decimal_is_compared_with_numbers(scene):
     scene.fill(dataclass(Box[Decimal]), [Box(0, "s", price) for price in DECIMALS])
     assert answer(scene, "SELECT n FROM items WHERE detail->detail > 9.5") == [(1,), (2,)]
-    assert scene.sql("SELECT MAX(detail.detail), MIN(detail->detail) FROM items") == [("100.01", "9.50")]
+    assert scene.sql("SELECT MAX(detail.detail), MIN(detail->detail) FROM items") == [
+        (DECIMALS[2], DECIMALS[0])
+    ]
 
 
 @cells(imported={"whole_sample": [1, 2, 3.5, 50] * 600, "few": [50]})
@@ -201,7 +205,7 @@ UUID_CLASSES = only(CLASSES, "dataclass", "pydantic", "attrs", "generic")
 def test_uuid_equals_its_other_spellings(scene, condition, spelled, column, model, kind):
     scene.fill(model(UUID), IDS, Samples(UUID, IDS))
     where = condition.format(column=column, id=repr(spelled(IDS[1])))
-    assert answer(scene, f"SELECT detail AS a FROM items WHERE {where}", kind) == [(str(IDS[1]),)]
+    assert answer(scene, f"SELECT detail AS a FROM items WHERE {where}", kind) == [(IDS[1],)]
 
 
 @cells(source={"key": "items WHERE key", "field": "items WHERE detail", "result": "totals WHERE detail"})
@@ -216,11 +220,11 @@ def test_repeated_lookup_takes_any_spelling(scene, source):
             assert scene.sql(f"SELECT n FROM {source} = ?", spelled(id)) == [(n,)]
 
 
-def test_stored_spelling_is_matched_and_kept(scene):
+def test_stored_spelling_is_matched(scene):
     text = str(IDS[0]).upper()
     scene.declare_source(dataclass(UUID).declared, [])
     scene.cluster.topic("items").write(msgspec.json.encode({"n": 0, "shop": text, "detail": text}))
-    assert scene.sql("SELECT detail FROM items WHERE detail = ? GROUP BY detail", IDS[0]) == [(text,)]
+    assert scene.sql("SELECT detail FROM items WHERE detail = ? GROUP BY detail", IDS[0]) == [(IDS[0],)]
     assert scene.sql("SELECT n FROM items WHERE shop = ?", IDS[0]) == []
 
 
@@ -293,7 +297,7 @@ def test_join_matches_other_spellings_and_keeps_them(scene, join, spelled):
     fill_machines(scene, spelled, query)
     if not is_table:
         scene.fill(dataclass(UUID), IDS, Samples(UUID, IDS))
-    expected = [(spelled(id), str(id)) for id in IDS]
+    expected = [(spelled(id), id) for id in IDS]
     assert answer(scene, query) == expected
     assert answer(scene, query, kind) == expected
 
