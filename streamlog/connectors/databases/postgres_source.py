@@ -437,6 +437,9 @@ class PostgresSource(Source):
         tables = catalog.tables()
         checks.check_standby_names(connection)
         self._check_tables(connection, tables)
+        if self.destination is not None:
+            for relation in (table.relation for table in tables):
+                self.destination.check_not_renamed(relation.topic or self._topic, self._location(relation))
         again = self._with_rows(tables, is_added=False)
         with closing(ChangeLog(self._arguments())) as log:  # fails if the user lacks REPLICATION
             self._wait_for_slot(connection)

@@ -236,8 +236,9 @@ class QuerySource(Source):
             self._database.close()
 
     def _join_other_files(self, destination: Destination, reader: _Reader) -> None:
-        """Check the keys before the first poll, unless the user has chosen a key that may repeat."""
+        """Check the topic's other sources before the first poll, and their keys unless the user's key may repeat."""
         rows = reader.description
+        destination.check_not_renamed(destination.topic, rows.location if rows else None)
         if rows is not None and rows.location is not None and (rows.kind or not self._key):
             with closing(TopicRows(destination, destination.topic)) as stored:
                 join_other_files(

@@ -283,6 +283,8 @@ class TableSource(Source):
         now = {"table": str(table.clause.fullname), "id": topic_id}
         before = position.get(f"topic {topic}")
         is_first = before is None or before["id"] != topic_id
+        if is_first and self.destination is not None:
+            self.destination.check_not_renamed(topic, (self._dialect.location(), table.qualified_name))
         if is_first and before is not None:
             ImportedRows(position, before["id"]).clear()
         elif before is not None and before != now:

@@ -138,6 +138,24 @@ class Destination:
             topic.alter_config(TABLE_TOPIC)
         return topic.topic_id
 
+    def check_not_renamed(self, topic: str, location: tuple[str, str] | None) -> None:
+        """Raise `ConnectorError` if another connector has copied a table that this one is about to start on."""
+        if location is None or self.is_transformed or topic not in self.cluster.topics:
+            return
+        sources = [other for other in descriptions_of(self.cluster, topic) if other.source]
+        earlier = {other.source for other in sources if other.location == location} - {self.connector}
+        if not earlier:
+            return
+        # A description keeps its first name, so after a rename only a position has the current one.
+        names = {name for name, _ in stored_positions(self.cluster)} & earlier
+        if not names and len(sources) == 1:
+            names = self._writers(topic) - {self.connector}
+        for name in sorted(names):
+            raise ConnectorError(
+                f"connector {name!r} has already copied {location[1]} to topic {topic!r}. Continue under that name, "
+                f"or run `streamlog connect delete {name}` to copy all rows again"
+            )
+
     def describe(
         self, topic: str, rows: Description | None = None, *, deletes_old_keys: bool = False
     ) -> None:
@@ -224,11 +242,15 @@ class Destination:
             return not all(
                 file_of(record) and (record.key is None) == (rows.key is None) for record in sample
             )
-        writers = {
+        is_only_writer = self._writers(topic) == {self.connector}
+        return not is_only_writer or not all(could_have_written(rows, record) for record in sample)
+
+    def _writers(self, topic: str) -> set[str]:
+        """Return the connectors that have a position for a topic."""
+        return {
             name
             for (name, written), position in stored_positions(self.cluster).items()
             if written == topic
             or f"topic {topic}" in position
             or (name, written) == (self.connector, self.topic)
         }
-        return writers != {self.connector} or not all(could_have_written(rows, record) for record in sample)

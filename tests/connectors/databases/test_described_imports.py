@@ -4,6 +4,7 @@ import pytest
 
 from streamlog import Record, connectors
 from streamlog.connectors.running.destination import Destination
+from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
 from tests.connectors.databases.helpers import run
 from tests.connectors.importing import VISITS, described
@@ -54,9 +55,24 @@ def test_topic_is_a_table_unless_it_has_other_records(
     assert [described(cluster, source(url)).kind for _ in range(2)] == [None if is_shared else "table"] * 2
 
 
+@both_sources
+def test_renamed_connector_stops_until_the_old_name_is_deleted(cluster, url, source):
+    run(url, *VISITS)
+    described(cluster, source(url), "first")
+    for old, new in ("first", "second"), ("second", "third"):
+        records = len(list(cluster.topic("t").read()))
+        with pytest.raises(ConnectorError, match=f"`streamlog connect delete {old}`"):
+            described(cluster, source(url), new)
+        described(cluster, source(url), old)
+        assert len(list(cluster.topic("t").read())) == records
+        cluster.connectors.delete(old)
+        assert described(cluster, source(url), new).kind == "table"
+
+
 def test_function_is_a_second_source_but_a_renamed_connector_is_not(cluster, url):
     run(url, *VISITS)
     described(cluster, connectors.tables(url, "t"))
+    cluster.connectors.delete(cluster.connectors.status()[0].name)
     assert described(cluster, connectors.tables(url, "t"), "renamed").kind == "table"
     assert described(cluster, lambda _: [([Record(value=b"{}")], {})], "function").kind is None
 

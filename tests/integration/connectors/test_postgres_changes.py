@@ -396,3 +396,15 @@ def test_excluded_column_is_in_neither_the_snapshot_nor_the_changes(cluster, tab
     records += copy(cluster, tables.url, "people", exclude="people.pin")
     assert [record.value for record in records] == [b'{"id":1}', b'{"id":1}', None]
     assert not any(b"pin" in value for record in records for _, value in record.headers)
+
+
+def test_renamed_capture_stops_before_it_creates_a_slot(cluster, tables: Tables) -> None:
+    tables.run(*VISITS)
+    described(cluster, connectors.postgres(tables.url, "t"), "old")
+    with pytest.raises(ConnectorError, match="`streamlog connect delete old`"):
+        described(cluster, connectors.postgres(tables.url, "t"), "new")
+    with tables.connected() as connection:
+        slots = "SELECT COUNT(*) FROM pg_replication_slots WHERE database = current_database()"
+        assert connection.execute(slots).fetchone() == (1,)
+    cluster.connectors.delete("old", url=tables.url)
+    assert described(cluster, connectors.postgres(tables.url, "t"), "new").kind == "table"

@@ -96,6 +96,7 @@ def test_other_credentials_are_not_a_second_source(cluster, url):
     run(url, *VISITS)
     for name, address in (("owner", url), ("reader", reader_of(url))):
         assert described(cluster, connectors.tables(address, "t"), name).kind == "table"
+        cluster.connectors.delete(name)
 
 
 @only_mariadb
