@@ -29,6 +29,7 @@ class LatestRecords:
         self._partitions = partitions
         self._last: dict[int, dict[bytes | None, Entry]] = {}
         self._ends: dict[int, int] = {}
+        self._has_spellings = False
 
     def add(
         self, part: Columns, *fields: Iterable[Any], identities: Sequence[bytes | None] | None = None
@@ -46,8 +47,10 @@ class LatestRecords:
         keyed: Iterable[tuple[bytes | None, Entry]] = zip(
             keys if identities is None else identities, entries, strict=True
         )
-        if part and part.offsets[0] < self._ends.get(part.partition, 0):
-            keyed = [(key, entry) for key, entry in keyed if key not in last or last[key][0] < entry[0]]
+        # A table's copy has one record of each spelling of a key, in the order of their first records.
+        self._has_spellings = self._has_spellings or (identities is not None and identities != keys)
+        if self._has_spellings or (part and part.offsets[0] < self._ends.get(part.partition, 0)):
+            keyed = ((key, entry) for key, entry in keyed if key not in last or last[key][0] < entry[0])
         last.update(keyed)
         if part:
             self._ends[part.partition] = max(part.offsets[-1] + 1, self._ends.get(part.partition, 0))

@@ -6,10 +6,10 @@ Tombstones are kept, because a key can have an older record in another partition
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -31,6 +31,8 @@ _PREFIX: Final = Struct("<qqqI?")
 They are the key's first offset, the record's offset, its timestamp, the index of its headers in a list, and whether
 it is a tombstone. A tuple of these would double the memory of a row.
 """
+CACHE_UNUSED_MS: Final = 600_000
+"""The time after which a cache, or one of its columns, is dropped if no query has used it."""
 _BATCH_ROWS: Final = 2_000
 _SPELLINGS_MAX: Final = 8
 _DECODING_HEADERS: Final = frozenset({"__key_schema_id", "__value_schema_id", HEADER, NATIVE_HEADER})
@@ -56,15 +58,32 @@ class Found(msgspec.Struct, frozen=True):
     """Whether an open transaction has written to the key of an update."""
 
 
+class Cache(Protocol):
+    """What SQL has derived from the rows, and keeps up to date with `take_changed_keys`."""
+
+    used_ms: int
+
+    @property
+    def size_bytes(self) -> int: ...
+
+
+def offsets_and_times(packed: Sequence[bytes]) -> tuple[Sequence[int], Sequence[int]]:
+    """Return the offsets and the timestamps of a result of `StoredRows.packed`."""
+    _, offsets, times, _, _ = zip(*map(_PREFIX.unpack_from, packed), strict=True) if packed else [()] * 5
+    return offsets, times
+
+
 class StoredRows:
     """The rows of one topic. This class is not thread-safe."""
 
     def __init__(self, topic: str) -> None:
-        self._topic = topic
+        self.topic = topic
         self.size_bytes = 0
+        self.cache: Cache | None = None
+        self._changed_keys: set[bytes] = set()
         self.has_tombstones = self.has_keyless_records = False
         self._partitions: dict[int, dict[bytes, bytes]] = defaultdict(dict)
-        self._headers: list[Headers] = [()]
+        self.distinct_headers: list[Headers] = [()]
         self._header_numbers: dict[Headers, int] = {(): 0}
         self._aliases: dict[Hashable, tuple[Spelling, dict[bytes | None, set[bytes]]]] = {}
         """For each spelling, the stored keys that are not canonical, by their canonical key. Only they take memory."""
@@ -94,6 +113,8 @@ class StoredRows:
             row = rows[key] = pack(first_offset, offset, timestamp, number, value is None) + (value or b"")
             growth += len(row)
         self.size_bytes += growth
+        if self.cache is not None:
+            self._changed_keys.update(key for key in part.keys or () if key is not None)
         self.has_tombstones |= None in (part.values or ())
         for spelling, aliases in self._aliases.values():
             self._add_aliases(part, spelling, aliases)
@@ -114,7 +135,7 @@ class StoredRows:
                     _, offset, time, headers, is_deleted = _PREFIX.unpack_from(row)
                     value = None if is_deleted else row[_PREFIX.size :]
                     found.append(
-                        Record(self._topic, number, offset, time, key, value, self._headers[headers])
+                        Record(self.topic, number, offset, time, key, value, self.distinct_headers[headers])
                     )
         if len(found) > 1:
             found.sort(key=self._first_position)
@@ -135,24 +156,58 @@ class StoredRows:
             keys = iter(rows)
             entries = iter(rows.values())
             while batch := list(islice(entries, _BATCH_ROWS)):
-                _, offsets, times, headers, deleted = zip(*map(_PREFIX.unpack_from, batch), strict=True)
-                yield Columns(
-                    self._topic,
-                    number,
-                    offsets,
-                    list(times),
-                    list(islice(keys, len(batch))),
-                    [
-                        None if is_deleted else row[_PREFIX.size :]
-                        for row, is_deleted in zip(batch, deleted, strict=True)
-                    ],
-                    list(map(self._headers.__getitem__, headers)),
-                )
+                yield self.unpacked(number, list(islice(keys, len(batch))), batch)
+
+    @property
+    def count(self) -> int:
+        return sum(map(len, self._partitions.values()))
+
+    def keys(self) -> Iterator[bytes]:
+        return chain.from_iterable(self._partitions.values())
+
+    def packed(self, number: int, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the objects that hold the last records of some keys in a partition. Keeping them copies nothing."""
+        return list(map(self._partitions[number].__getitem__, keys))
+
+    def unpacked(self, number: int, keys: Sequence[bytes], packed: Sequence[bytes]) -> Columns:
+        """Return the records of a result of `packed`. Unlike the other methods, any thread may call this."""
+        if not packed:
+            return Columns(self.topic, number, ())
+        _, offsets, times, headers, deleted = zip(*map(_PREFIX.unpack_from, packed), strict=True)
+        start = _PREFIX.size
+        values = [
+            None if is_deleted else row[start:] for row, is_deleted in zip(packed, deleted, strict=True)
+        ]
+        return Columns(
+            self.topic,
+            number,
+            offsets,
+            list(times),
+            list(keys),
+            values,
+            list(map(self.distinct_headers.__getitem__, headers)),
+        )
+
+    def take_changed_keys(self) -> set[bytes]:
+        """Return the keys that have been written since the last call, while there was a `cache`."""
+        keys, self._changed_keys = self._changed_keys, set()
+        return keys
+
+    def trim_cache(self, limit_bytes: int, now_ms: int) -> None:
+        """Drop the cache if the rows need its memory, if it is unused, or if building a new one is faster."""
+        cache = self.cache
+        if cache is not None and (
+            self.size_bytes + cache.size_bytes > limit_bytes
+            or now_ms - cache.used_ms > CACHE_UNUSED_MS
+            or len(self._changed_keys) > _BATCH_ROWS + self.count // 4
+        ):
+            self.cache = None
+            self._changed_keys = set()
 
     def _number_of(self, headers: Headers) -> int:
-        number = self._header_numbers.setdefault(headers, len(self._headers))
-        if number == len(self._headers):
-            self._headers.append(headers)
+        number = self._header_numbers.setdefault(headers, len(self.distinct_headers))
+        if number == len(self.distinct_headers):
+            self.distinct_headers.append(headers)
             self.size_bytes += sum(ROW_BYTES + len(value or b"") for _, value in headers)
         return number
 

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from itertools import repeat
 from typing import TYPE_CHECKING, Final
@@ -23,6 +23,7 @@ from msgspec import Struct
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster_core import runtime_of, topic_component_of
+from streamlog.client.handles import T
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.indexed_keys import IncompleteIndexError, has_index
@@ -92,6 +93,10 @@ class TableReplica:
         self._newest_response: tuple[int, _Ends] | None = None
         self._indexed: IndexedRows | None = None
         self._index_check_ms = 0
+        self.plain_sample: tuple[object, Columns] | None = None
+        """A definition of the table, and a record from which SQL infers the same columns as from a whole sample."""
+        self.first_scan: object = None
+        """A token of the first pull query that has read all rows. Later ones use the copy."""
 
     def close(self) -> None:
         """Free the rows. The cluster closes the consumer."""
@@ -212,6 +217,13 @@ class TableReplica:
         ]
         return parts, views
 
+    def with_rows(self, use: Callable[[StoredRows, Sequence[ReplicaState], int], T]) -> T | None:
+        """Call `use` under the lock with the current rows, their offsets and the memory that they leave, if they fit."""
+        response = self._remote_ends(None, AS_STORED)
+        with self._lock:
+            rows = self._updated(response)
+            return None if rows is None else use(rows, self._views, self._limit_bytes - rows.size_bytes)
+
     def select(self, spans: list[Span], keys: Collection[bytes | None]) -> list[Columns]:
         """Read the records of some stored keys with this replica's consumer, which is slow to create on Kafka."""
         with self._lock, closing(self._follower.read_spans(spans)) as parts:
@@ -273,6 +285,8 @@ class TableReplica:
         rows = self._rows
         if rows is not None and views is self._views:
             self._updated_ms = now_ms
+            if rows.cache is not None:
+                rows.trim_cache(self._limit_bytes, now_ms)
             return rows
         self._rows = None  # an exception must not leave rows that are partly updated
         if topic_id != self._topic_id:
@@ -284,6 +298,8 @@ class TableReplica:
             rows = None
         if rows is None and now_ms >= self._retry_ms:
             rows = self._loaded(views)
+        if rows is not None:
+            rows.trim_cache(self._limit_bytes, now_ms)
         self._views, self._updated_ms, self._rows = views, now_ms, rows
         return rows
 

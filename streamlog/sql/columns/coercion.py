@@ -129,7 +129,7 @@ class Coercion:
         first, *others = self.together(nodes)
         if first.type == BOOLEAN and all(other.type.is_number for other in others):
             # The result of a persistent query no longer shows that its column came from such a database.
-            is_flag = all(self._written(node) in (0, 1) for node in nodes[1:])
+            is_flag = all(self.written(node) in (0, 1) for node in nodes[1:])
             first = self.as_number(replace(first, type=INTEGER_BOOLEAN)) if is_flag else first
         others = [
             self._as_milliseconds(node, operand, nodes[0], first)
@@ -153,7 +153,7 @@ class Coercion:
         if operands[0].type.name not in ("STRING", ANY):
             return operands
         constants = [
-            self._written(node) if operand.type == STRING else None
+            self.written(node) if operand.type == STRING else None
             for node, operand in zip(nodes, operands, strict=True)
         ]
         if not any(map(is_time_string, constants)):
@@ -164,10 +164,10 @@ class Coercion:
         self, nodes: Sequence[syntax.Expression], operands: Sequence[CompiledExpression]
     ) -> bool:
         """Return whether ordered strings can be dates in different formats, which `as_times` does not check."""
-        constants = [value for value in map(self._written, nodes) if value is not None]
+        constants = [value for value in map(self.written, nodes) if value is not None]
         return operands[0].type == STRING and all(is_non_iso_date(str(value)) for value in constants)
 
-    def _written(self, node: syntax.Expression) -> SqlValue:
+    def written(self, node: syntax.Expression) -> SqlValue:
         """Return the value of a literal or parameter. Unlike `Compiler.constant`, this allows rebinding it."""
         if isinstance(node, syntax.Parameter):
             return self._compiler.scope.parameters[node.number]

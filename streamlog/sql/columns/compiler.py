@@ -39,7 +39,7 @@ from streamlog.sql.execution import warn
 from streamlog.sql.functions import numeric, time_functions
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.fitting import fitted, number_for
-from streamlog.sql.functions.like import like_pattern
+from streamlog.sql.functions.like import like_pattern, searched_text
 from streamlog.sql.functions.operators import (
     OPERATORS,
     between,
@@ -487,7 +487,17 @@ class Compiler:
         made = f"{self.value(like_pattern)}({pattern.source}, {escape}, {node.ignores_case})"
         function = f"{match}.fullmatch({name}) is {'None' if node.is_not else 'not None'}"
         nothing = f"({name} := {operand.source}) is None or ({match} := {made}) is None"
-        return CompiledExpression(f"(None if {nothing} else {function})", BOOLEAN)
+        source = f"(None if {nothing} else {function})"
+        given = self.coercion.written(node.pattern)
+        if node.escape is None and not node.ignores_case and (text := searched_text(given)):
+            # `in` is five times as fast. A parameter may be bound to another pattern later.
+            test = f"{self.value(text)} {'not ' * node.is_not}in {name}"
+            fast = f"(None if ({name} := {operand.source}) is None else {test})"
+            if isinstance(node.pattern, syntax.Literal):
+                source = fast
+            else:
+                source = f"({fast} if {pattern.source} is {self.value(given)} else {source})"
+        return CompiledExpression(source, BOOLEAN)
 
     def is_null(self, node: syntax.IsNull) -> CompiledExpression:
         # Python warns about `1 is None`.

@@ -239,6 +239,13 @@ class NewFields:
             frozenset(self._known), lambda part: self._has_only_known_fields(filter(None, part.values or ()))
         )
 
+    def finds_nothing(self, part: Columns) -> bool:
+        """Call `inspect`, and return whether the records have only known fields."""
+        is_known = self.check.accepts(part)
+        if not is_known:
+            self.inspect(part)
+        return is_known
+
     def inspect(self, part: Columns) -> None:
         """Collect the new fields of some records."""
         if (registered := self._topic.registered) is not None and registered.may_lack_fields:

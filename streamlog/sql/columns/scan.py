@@ -26,7 +26,9 @@ from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
+from streamlog.sql.columns.cached_scan import CachedScan, Equality
 from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
+from streamlog.sql.columns.table_cache import Snapshot
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.typedefs import Block
@@ -84,6 +86,8 @@ class Scan:
         self._condition: tuple[Sequence[str], Select] | None = None
         self.lookup: KeyLookup | None = None
         """The keys to which the query's condition limits the rows."""
+        self.equalities: Callable[[], Sequence[Equality]] = tuple
+        """Returns the values to which the condition limits some columns."""
 
     @property
     def is_indexed(self) -> bool:
@@ -123,6 +127,11 @@ class Scan:
         new_fields = self._new_fields
         if new_fields is not None and not (new_fields.has_star and set(self.shown) <= set(names)):
             new_fields = None
+        if (snapshot := self._cached_rows(names)) is not None:
+            inspections = self.topic.hidden_field_search(names)
+            inspections += [] if new_fields is None else [(new_fields.check.name, new_fields.finds_nothing)]
+            equalities = [equality for equality in self.equalities() if equality[0] in names]
+            return CachedScan(snapshot, self.topic).blocks(names, equalities, inspections)
 
         def read(fields: set[str]) -> Iterator[Columns]:
             parts = self._selected(fields if new_fields is None else fields | {"headers"}, names, new_fields)
@@ -132,6 +141,17 @@ class Scan:
                 yield part
 
         return self.topic.blocks(names, read=read)
+
+    def _cached_rows(self, names: Sequence[str]) -> Snapshot | None:
+        """Return the rows of a table from memory, unless a lookup finds them or the query needs the log."""
+        topic = self.topic
+        if not topic.is_table or topic.shows_headers(names) or (self._history and self._history.fields):
+            return None
+        if topic.current_rows is not None:
+            return topic.current_rows if isinstance(topic.current_rows, Snapshot) else None
+        if self.is_indexed and self.lookup is not None and self.lookup.keys() is not None:
+            return None
+        return topic.cached_rows()
 
     def _with_order(self, names: Sequence[str]) -> Iterator[tuple[int, Block]]:
         partitions = self.topic.partitions

@@ -20,7 +20,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import partial
 from itertools import islice
@@ -30,6 +30,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster_core import backend_of
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.client.reading.committed_records import with_later_records
@@ -39,6 +40,7 @@ from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import AddedPartitions
+from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
 from streamlog.files.change_headers import is_change
@@ -47,6 +49,8 @@ from streamlog.files.source_tables import AddedColumns, SourceColumn, example_ro
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
+from streamlog.sql.columns.cached_scan import Inspection, snapshot_of
+from streamlog.sql.columns.table_cache import Snapshot
 from streamlog.sql.conversions import CHANGED, TRY_CAST, is_strict, reject, report_nulls
 from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
@@ -160,6 +164,10 @@ class TopicSource:
             rare_columns: The `rare_columns` that the query had when it was created.
         """
         self.reading = reading
+        self.declaration: object = None
+        """The catalogue's declaration from which `layout` was made."""
+        self._example: Columns | None = None
+        """The first record of the sample."""
         self.check_times: Callable[[Columns], None] | None = None
         """A check of the event times in each batch that is decoded."""
         self.zoned_time: tuple[EventTime, str] | None = None
@@ -173,7 +181,7 @@ class TopicSource:
         self._entire_values: ValueDecoder | None = None
         self.described_keys = None if reading is None else reading.key_layout()
         """The layout that decodes the pseudo-column `key`, if the description gives it one."""
-        self.current_rows: list[Columns] | None = None
+        self.current_rows: Iterable[Columns] | None = None
         """The rows of a described table, if they were read to infer its columns."""
         self.name = topic
         self.partitions = partitions
@@ -564,9 +572,12 @@ class TopicSource:
         ):
             # Replaced rows may have columns or types that a migration has since changed.
             self._use_inferred()
-            self.current_rows = list(self._rows(fields | {"timestamp"}, self._parts))
-        current = [part.between(0, min(len(part), SAMPLE_RECORDS)) for part in self.current_rows or ()]
-        for part in current or self._parts(fields, SAMPLE_RECORDS):
+            self.current_rows = self.cached_rows() or list(self._rows(fields | {"timestamp"}, self._parts))
+        elif self._use_known_sample():
+            return
+        current = (part.between(0, min(len(part), SAMPLE_RECORDS)) for part in self.current_rows or ())
+        for part in current if self.current_rows else self._parts(fields, SAMPLE_RECORDS):
+            self._example = self._example or part.between(0, 1)
             self._add(part)
             if self.first_change is None and part.headers and is_change(part.headers[0]):
                 records = zip(part.keys or (), part.values or (), part.headers, strict=True)
@@ -579,6 +590,76 @@ class TopicSource:
         self._add_source_columns(has_records=seen > 0)
         self._inference.end_sample()
         self._use_inferred()
+
+    def _use_known_sample(self) -> bool:
+        """Skip the sampling of a table whose last sample had only the described fields. Return whether it was."""
+        if self.cluster is None or not self._has_rows or self._is_stored or self.registered is not None:
+            return False
+        known = replica_of(self.cluster, self.name).plain_sample
+        if known is None or known[0] != (self.reading, self._source_tables, self._topic_id()):
+            return False
+        self._add(known[1])
+        self.is_sample = True
+        self._inference.end_sample()
+        self._use_inferred()
+        return True
+
+    def _topic_id(self) -> str:
+        assert self.cluster is not None
+        return backend_of(self.cluster).topic(self.name).topic_id
+
+    def cached_rows(self) -> Snapshot | None:
+        """Return a table's current rows from this process's copy, unless this is its first scan or it needs one."""
+        layout = self._layout
+        values = layout.values
+        is_plain = not (self.event_time or self.keeps_copies or self._parts_with_schemas or self._is_stored)
+        if (
+            self.cluster is None
+            or not (layout.is_table and is_plain)
+            or isinstance(values, JsonLogValues | LineValues)
+        ):
+            return None
+        replica = replica_of(self.cluster, self.name)
+        replica.first_scan = replica.first_scan or self._nonce
+        if replica.first_scan == self._nonce or (captured := self.captured_table()):
+            return None
+        has_cells = isinstance(values, JsonValues) and any(map(values.uses_cell_types, values.columns))
+        if (
+            self._example
+            and self.is_sample
+            and self.has_described_columns
+            and not (has_cells or self.first_change)
+        ):
+            replica.plain_sample = (self.reading, self._source_tables, self._topic_id()), self._example
+        await_own_outputs(self.cluster, self.name, is_lookup=True)
+        definition = self.reading, self._source_tables, self.declaration, self.key_layout
+        return snapshot_of(
+            self.cluster, self.name, definition, self._identities, captured == "", not values.is_result
+        )
+
+    def column_identity(self, name: str) -> Hashable:
+        """Return everything, apart from the table's definition, on which a column's values depend."""
+        values = self._layout.values
+        has_cells = name in self._in_values and "headers" in values.fields(name)
+        decoders = type(values).__name__, type(self._entire_values).__name__
+        way = decoders, has_cells, self._field(name), name in self._pseudo
+        return name, repr(self.columns[name]), way, is_marking.get(), self.is_ksqldb
+
+    def clean_column(self, name: str, part: Columns) -> Column | None:
+        """Decode one column. Return None if `block` could report anything about it."""
+        problems: list[object] = [other for other in self._spellings.get(name.lower(), ()) if other != name]
+        column = self._decode(part, [name], lambda *problem: problems.append(problem))[name]
+        return None if problems else column
+
+    def hidden_field_search(self, names: Sequence[str]) -> list[Inspection]:
+        """Return the search of `find_hidden_fields` for a query that uses the named columns, if it needs one."""
+        self._fields(names)
+
+        def inspect(part: Columns) -> bool:
+            self.find_hidden_fields(part)
+            return not any(self._hidden_fields.values())
+
+        return [(("hidden", *sorted(self._hidden_fields)), inspect)] if self._hidden_fields else []
 
     def _add_source_columns(self, has_records: bool) -> None:
         """Add the columns of a copied table that its records may not show.

@@ -80,6 +80,12 @@ def truncation_of(table: str) -> bytes:
     return b'%b%b"}' % (_TABLE_START, table.encode()) if table else b"{}"
 
 
+def are_of_one_table(keys: Iterable[bytes]) -> bool:
+    """Return whether no key names its table or truncates one."""
+    truncation = truncation_of("")
+    return not any(key == truncation or key.startswith(_TABLE_START) for key in keys)
+
+
 def selected_table(
     name: str, columns: Sequence[str], batches: Iterable[Sequence[bytes | None]]
 ) -> str | None:

@@ -54,6 +54,12 @@ def like_pattern(
     return re.compile(f"{first}{searches}.*{last}", flags)
 
 
+def searched_text(pattern: object) -> str | None:
+    """Return the text of a pattern `%text%`, or None for any other."""
+    found = re.fullmatch("%([^%_]+)%", pattern) if isinstance(pattern, str) else None
+    return found[1] if found else None
+
+
 def _segments(pattern: str, escape: str | None) -> list[list[str]]:
     """Split a pattern at each `%`, and return a regular expression for each character of each segment."""
     segments: list[list[str]] = [[]]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial, reduce
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from streamlog.sql.lexer import error_at
 from streamlog.sql.syntax import (
@@ -32,7 +32,7 @@ def parts_of(node: Node) -> Iterator[Node]:
         value = pending.pop()
         if isinstance(value, Node):
             yield value
-            pending += [getattr(value, name) for name in reversed(value.__struct_fields__)]
+            pending += astuple(value)[::-1]
         elif isinstance(value, tuple):
             pending += reversed(value)
 

@@ -174,6 +174,7 @@ class Planner:
             rare_columns=rare_columns if isinstance(rare_columns, dict) else None,
         )
         source.has_definition = known is not None
+        source.declaration = known
         if known is not None and known.is_result and known.keys.format == "PLAIN" and not known.keys.columns:
             source.result_key = known.key_column
         source.max_ahead_ms = None if known is None else known.max_ahead_ms

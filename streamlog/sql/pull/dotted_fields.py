@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import Scope
-from streamlog.sql.parsing.tree_transforms import changed
+from streamlog.sql.parsing.tree_transforms import changed, parts_of
 
 
 def with_dotted_fields(
@@ -22,6 +22,8 @@ def with_dotted_fields(
         scopes: Its own columns and those of the enclosing queries.
         of_lines: The string columns of text logs, in upper case, which can have fields in a JSON line.
     """
+    if not any(isinstance(node, (syntax.Name, syntax.Star)) and node.source for node in parts_of(query)):
+        return query
     sources = {(source or "").upper() for scope in scopes for source, _ in scope.columns}
 
     def change(of_lambda: set[str], node: syntax.Node) -> syntax.Node | None:

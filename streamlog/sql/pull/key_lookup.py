@@ -41,6 +41,7 @@ from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.record import Record
+    from streamlog.sql.columns.cached_scan import Equality
     from streamlog.sql.columns.plan import ExpressionEvaluator
     from streamlog.sql.columns.topic_source import TopicSource
 
@@ -77,6 +78,22 @@ def key_lookup(
     if not all(name in listed and type.name in _CLASSES for name, type in layout.columns):
         return None
     return KeyLookup(topic, [listed[name] for name in layout.names], rows, parameters)
+
+
+def equalities_in(where: syntax.Expression, rows: ExpressionEvaluator, topic: TopicSource) -> list[Equality]:
+    """Return the columns that must equal one of some strings or integers, which SQL compares as Python does."""
+    found: list[Equality] = []
+    for condition in conditions_of(where):
+        for operand, nodes in _equalities(condition):
+            if isinstance(operand, syntax.Name) and not rows.used(nodes):
+                (name,) = rows.used([operand])
+                values = [constant_of(node, rows) for node in nodes]
+                kind = _CLASSES.get(topic.columns.get(name, STRING).name)
+                kinds = set(map(type, values))
+                is_exact = kinds == {int} or (kinds == {str} and not any(map(is_time_string, values)))
+                if is_exact and (kinds == {kind} or topic.columns[name].name == ANY):
+                    found.append((name, values))
+    return found
 
 
 def _layout_of(topic: TopicSource) -> KeyLayout:

@@ -10,6 +10,7 @@ ORDER BY without LIMIT hold all rows.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import compress
 from typing import Any, Final
 
@@ -37,7 +38,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_of
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.pull.group_by import grouped
-from streamlog.sql.pull.key_lookup import key_lookup
+from streamlog.sql.pull.key_lookup import equalities_in, key_lookup
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.row_order import in_row_order
 from streamlog.sql.pull.top_rows import TopRows
@@ -153,6 +154,8 @@ class PullQuery:
         self._lookup = None
         if query.where is not None and isinstance(table, (Scan, MaterializedTable)):
             self._lookup = table.lookup = key_lookup(table.topic, query.where, plan.rows, parameters)
+        if query.where is not None and isinstance(table, Scan):
+            table.equalities = partial(equalities_in, query.where, plan.rows, table.topic)
         self._prefilter(None, None)
 
     @property
