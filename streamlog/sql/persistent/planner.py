@@ -411,11 +411,6 @@ class Planner:
                 names.append(node.name)
         options = use.options
         has_current_rows = any(side.has_current_rows for side in sides)
-        may_be_simple = options.is_simple
-        if may_be_simple is None:
-            may_be_simple = not has_current_rows and (rules != STANDARD or not options.is_earlier)
-        if options.follows_tables and len({side.is_table for side in sides}) > 1:
-            may_be_simple = False
         if not (use.is_ksqldb and any(side.source.is_ksqldb for side in sides)):
             for side in sides:  # The property `semantics` overrides the declarations.
                 side.source.is_ksqldb = use.is_ksqldb
@@ -436,39 +431,7 @@ class Planner:
         )
 
         def plan() -> Continuous:
-            obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
-            if not is_nested and (may_be_simple or rules == KSQLDB):
-                flat = _as_flat(query, sides, parameters)
-                joins = JoinPlan(text, flat.joins, sides, parameters)
-                if (obstacle := joins.obstacle) is None:
-                    rows = JoinedSources(text, joins, parameters) if flat.joins else SingleSource(sides[0])
-                    return SimpleQuery(text, flat, rows, parameters, rules or KSQLDB)
-            if rules == KSQLDB:
-                message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
-                raise error_at(text, query.at, query.width, message)
-            has_simple_form, replaces_simple = False, options.replaces_simple
-            if use.is_new and not (is_nested or has_current_rows):
-                with suppress(SqlError):
-                    flat = _as_flat(query, sides, parameters)
-                    has_simple_form = JoinPlan(text, flat.joins, sides, parameters).obstacle is None
-            if use.is_new:
-                was_simple = (
-                    use.has_default_rules
-                    if before is None
-                    else is_simple(before) or before.options.replaces_simple
-                )
-                replaces_simple = has_simple_form and was_simple
-            nested = NestedQuery(
-                self._cluster,
-                text,
-                query,
-                lambda node: by_name[node.name.upper()],
-                parameters,
-                use.key_forms,
-                replaces_simple,
-            )
-            nested.has_simple_form = has_simple_form
-            return nested
+            return self._planned(text, query, parameters, use, rules, sides, by_name, is_nested)
 
         try:
             persistent = with_rare_fields(text, query, sources, plan) if before is None else plan()
@@ -488,6 +451,59 @@ class Planner:
         persistent.respelled = respelled_sources(sides)
         persistent.found = {**_found(sources), **traits.found}
         return persistent
+
+    def _planned(
+        self,
+        text: str,
+        query: syntax.Query,
+        parameters: Parameters,
+        use: _Use,
+        rules: str | None,
+        sides: Sequence[QuerySource],
+        by_name: dict[str, QuerySource],
+        is_nested: bool,
+    ) -> Continuous:
+        """Choose the planner for a query whose sources are resolved, and plan it."""
+        options, before = use.options, use.before
+        has_current_rows = any(side.has_current_rows for side in sides)
+        may_be_simple = options.is_simple
+        if may_be_simple is None:
+            may_be_simple = not has_current_rows and (rules != STANDARD or not options.is_earlier)
+        if options.follows_tables and len({side.is_table for side in sides}) > 1:
+            may_be_simple = False
+        obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
+        if not is_nested and (may_be_simple or rules == KSQLDB):
+            flat = _as_flat(query, sides, parameters)
+            joins = JoinPlan(text, flat.joins, sides, parameters)
+            if (obstacle := joins.obstacle) is None:
+                rows = JoinedSources(text, joins, parameters) if flat.joins else SingleSource(sides[0])
+                return SimpleQuery(text, flat, rows, parameters, rules or KSQLDB)
+        if rules == KSQLDB:
+            message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
+            raise error_at(text, query.at, query.width, message)
+        has_simple_form, replaces_simple = False, options.replaces_simple
+        if use.is_new and not (is_nested or has_current_rows):
+            with suppress(SqlError):
+                flat = _as_flat(query, sides, parameters)
+                has_simple_form = JoinPlan(text, flat.joins, sides, parameters).obstacle is None
+        if use.is_new:
+            was_simple = (
+                use.has_default_rules
+                if before is None
+                else is_simple(before) or before.options.replaces_simple
+            )
+            replaces_simple = has_simple_form and was_simple
+        nested = NestedQuery(
+            self._cluster,
+            text,
+            query,
+            lambda node: by_name[node.name.upper()],
+            parameters,
+            use.key_forms,
+            replaces_simple,
+        )
+        nested.has_simple_form = has_simple_form
+        return nested
 
     def _prepare(
         self, text: str, query: syntax.Query, sources: list[TopicSource], before: CatalogueEntry | None
