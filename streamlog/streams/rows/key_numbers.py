@@ -15,7 +15,7 @@ class KeyNumbers:
 
     def __init__(self, on_keys: Callable[[list[Any]], None] | None) -> None:
         self._on_keys = on_keys
-        self._example: Any = None
+        self.example: Any = None
         """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""
         self._unchecked: list[tuple[Any, Callable[[str], None]]] = []
 
@@ -30,10 +30,10 @@ class KeyNumbers:
         """Add the keys of some rows, and report if the store has keys from before their dataclass gained a field."""
         if self._on_keys is not None:
             self._on_keys(keys)
-        if self._example is None:
-            self._example = next((key for key in keys if key is not None), None)
-        while self._example is not None and self._unchecked:
+        if self.example is None:
+            self.example = next((key for key in keys if key is not None), None)
+        while self.example is not None and self._unchecked:
             stored, on_new_field = self._unchecked.pop()
-            if field := omitted_default(self._example, stored):
+            if field := omitted_default(self.example, stored):
                 self._unchecked = [each for each in self._unchecked if each[1] is not on_new_field]
                 on_new_field(field)

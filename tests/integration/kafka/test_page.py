@@ -63,6 +63,11 @@ def test_tutorial_runs_with_only_its_url_changed(another_url: str, tmp_path: Pat
     text = (ROOT / "docs/tutorial.md").read_text()
     assert text.count('"streamlog-data"') == 1
     text = text.replace('"streamlog-data"', f'"{another_url}"')
+    # The tutorial gives this replacement for `transact`.
+    text = text.replace("transaction.write(orders, ", "orders.write(").replace(
+        "transaction.schedule(jobs, ", "jobs.schedule("
+    )
+    text = text.replace("cluster.transact(order_with_reminder)", "order_with_reminder(None)")
     text = re.sub(r"(?m)^\$ streamlog .*", rf"\g<0> --dir {another_url}", text)
     (section,) = sections("tutorial.md", text)
     run_section(section, tmp_path)
