@@ -1,7 +1,4 @@
-"""Queries warn when they include earlier versions of imported rows. Exports have the current ones."""
-
-import re
-from decimal import Decimal
+"""Exports of a transformed import have its current rows, or else its history."""
 
 import pytest
 
@@ -9,8 +6,7 @@ import streamlog
 from streamlog import connectors, pitfalls
 from tests.connectors.databases.helpers import run
 
-UPDATE, DELETE = "UPDATE t SET n = 11 WHERE id = 1", "DELETE FROM t WHERE id = 2"
-TOTAL = "SELECT COUNT(*), SUM(n) FROM shop.t"
+DELETE = "DELETE FROM t WHERE id = 2"
 
 
 @pytest.fixture
@@ -41,44 +37,6 @@ def export(cluster, sink) -> list[str]:
         worker.sink("export", sink, "shop.t")
         worker.run(stop_at_end=True)
     return [warning.split()[-1] for warning in pitfalls.take()]
-
-
-@pytest.mark.parametrize(("statement", "count", "total"), [(UPDATE, 3, "61.00"), (DELETE, 2, "40.00")])
-def test_remedy_of_the_warning_gives_the_current_rows(cluster, change, statement, count, total) -> None:
-    change("INSERT INTO t VALUES (3, 'c', 30)")
-    assert not cluster.sql(TOTAL).warnings
-    change(statement)
-    (warning,) = cluster.sql(TOTAL).warnings
-    assert pitfalls.take() == [warning.message] and warning.message.endswith("[query-reads-history]")
-    cluster.sql(re.search("CREATE TABLE.*;", warning.message)[0])
-    rows = cluster.sql(TOTAL)
-    assert repr(list(map(tuple, rows))) == repr([(count, Decimal(total))]) and not rows.warnings
-
-
-def test_remedy_corrects_a_new_persistent_aggregate(cluster, change) -> None:
-    change(UPDATE, DELETE)
-    create = 'CREATE TABLE sums AS SELECT "order", SUM(n) AS n FROM shop.t GROUP BY "order"'
-    assert cluster.sql(create).warnings
-    cluster.sql(re.search("DROP TABLE.*;", *pitfalls.take())[0])
-    assert not cluster.sql(create).warnings
-    assert list(map(tuple, cluster.sql("SELECT SUM(n) FROM sums"))) == [(11,)]
-
-
-def test_change_beyond_the_sample_is_found(cluster, change, monkeypatch) -> None:
-    monkeypatch.setattr("streamlog.sql.columns.topic_source.SAMPLE_RECORDS", 1)
-    change(DELETE)
-    assert cluster.sql("SELECT id FROM shop.t WHERE n = 20").warnings and pitfalls.take()
-
-
-def test_queries_of_the_history_get_no_warning(cluster, change) -> None:
-    change(UPDATE, DELETE)
-    for query in (
-        "SELECT id FROM TOPIC 'shop.t'",
-        "SELECT headers['__op'] FROM shop.t",
-        "CREATE STREAM s WITH (kafka_topic='shop.t'); SELECT id FROM s",
-    ):
-        rows = cluster.sql(query)
-        assert len(list(rows)) == 4 and not rows.warnings, query
 
 
 @pytest.mark.parametrize("is_appended", [False, True])

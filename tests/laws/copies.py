@@ -127,9 +127,7 @@ class Pipeline:
 
     def queried(self):
         rows = self.cluster.sql(f'SELECT id, n FROM "{self.topic}"')
-        assert all(re.search("query-reads-history|STRING", warning.message) for warning in rows.warnings), (
-            rows.warnings
-        )
+        assert all("STRING" in warning.message for warning in rows.warnings), rows.warnings
         return as_text(rows)
 
     def follow(self, message):

@@ -210,17 +210,13 @@ def test_corrected_file_in_a_declared_topic_replaces_rows_or_is_an_event(
 
 
 @cells(key={"int": int, "json": "json"})
-def test_database_table_in_a_topic_of_events_warns_of_old_versions(cluster, key):
+def test_database_table_in_a_topic_of_events_can_be_declared_as_a_table(cluster, key):
     cluster.declare_topic("first", key=key, value=Row, partitions=2, retention_ms=-1)
     pipeline = Pipeline(cluster, SOURCES["table"], "sqlite")
-    query = "SELECT id, n FROM first"
     save(FIRST_ROWS)
     pipeline.run()
-    assert not cluster.sql(query).warnings
     save(rows := SECOND_RUNS["update"][0])
     pipeline.run()
-    [warning] = cluster.sql(query).warnings
-    assert "[query-reads-history]" in warning.message and "CREATE TABLE" in warning.message
     cluster.sql("CREATE TABLE current (id BIGINT PRIMARY KEY, n BIGINT) WITH (kafka_topic='first')")
     assert as_text(cluster.sql("SELECT id, n FROM current")) == as_text(rows)
 

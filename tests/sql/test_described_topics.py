@@ -92,7 +92,7 @@ def test_totals_of_an_imported_table_keep_the_layout_of_their_records(cluster, c
 def test_queries_that_ask_for_changes_get_them(cluster, change):
     change("UPDATE loans SET fee = 1 WHERE id = 1")
     rows(cluster, "CREATE STREAM copies AS SELECT id, fee FROM loans")
-    for source in ("TOPIC 'loans' WHERE", "loans WHERE rowoffset >= 0 AND", "copies WHERE"):
+    for source in ("TOPIC 'loans' WHERE", "copies WHERE"):
         assert rows(cluster, f"SELECT fee FROM {source} id = 1") == [(1,), (9,)]
 
 
@@ -221,12 +221,10 @@ def test_dataclass_that_joins_a_union_keeps_its_records(cluster):
     assert rows(cluster, "SELECT type, total FROM t") == [("Order", 2), ("Refund", 1)]
 
 
-def test_stream_that_joins_an_imported_table_gets_advice_that_works(cluster, change):
+def test_stream_that_joins_an_imported_table_looks_up_its_rows(cluster, change):
     orders = cluster.declare_topic("orders", value=Order)
     create = "CREATE STREAM fees AS SELECT fee FROM orders JOIN loans ON customer = id"
-    (warning,) = cluster.sql(create).warnings
-    pitfalls.take()
-    rows(cluster, str(warning).partition("after: ")[2].partition("for the history")[0] + create)
+    rows(cluster, create)
     change("UPDATE loans SET fee = 1 WHERE id = 1")
     orders.write(Order(1, Decimal(1)))
     assert rows(cluster, "SELECT fee FROM fees") == [(1,)]

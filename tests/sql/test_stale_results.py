@@ -70,18 +70,18 @@ def test_pull_query_for_the_past_fails_once_rows_have_changed(cluster):
 
 @pytest.mark.parametrize("route", ["pull", "created after", "created before"])
 @pytest.mark.parametrize(
-    ("rest", "total", "warns"),
+    ("rest", "total"),
     [
-        ("SUM(n) AS n FROM tariffs WINDOW TUMBLING (SIZE 30 DAYS)", 110, True),
-        ("SUM(n) AS n, LATEST_BY_OFFSET(n) AS last FROM tariffs", 110, True),
-        ("SUM(n) AS n, LATEST_BY_OFFSET(n) AS last FROM (SELECT key, n FROM tariffs)", 110, True),
-        ("SUM(n) AS n FROM changes WINDOW TUMBLING (SIZE 30 DAYS)", 110, False),
-        ("SUM(n) AS n FROM tariffs", 10, False),
-        ("LATEST_BY_OFFSET(n) AS n FROM tariffs", 10, False),
-        ("SUM(n) AS n FROM (SELECT key, LATEST_BY_OFFSET(n) AS n FROM tariffs GROUP BY key)", 10, False),
+        ("SUM(n) AS n FROM tariffs WINDOW TUMBLING (SIZE 30 DAYS)", 110),
+        ("SUM(n) AS n FROM changes", 110),
+        ("SUM(n) AS n, LATEST_BY_OFFSET(n) AS last FROM tariffs", 10),
+        ("SUM(n) AS n, MAX(rowtime) AS at FROM (SELECT key, n, rowtime FROM tariffs)", 10),
+        ("SUM(n) AS n FROM tariffs", 10),
+        ("LATEST_BY_OFFSET(n) AS n FROM tariffs", 10),
+        ("SUM(n) AS n FROM (SELECT key, LATEST_BY_OFFSET(n) AS n FROM tariffs GROUP BY key)", 10),
     ],
 )
-def test_aggregate_meets_a_replaced_row(cluster, rest, total, warns, route):
+def test_aggregate_meets_a_replaced_row(cluster, rest, total, route):
     query = f"SELECT key, {rest} GROUP BY key"
     write(cluster, "tariffs", (100, 0))
     if "changes" in rest:
@@ -93,8 +93,7 @@ def test_aggregate_meets_a_replaced_row(cluster, rest, total, warns, route):
     if route == "created after":
         _ = cluster.sql(f"CREATE TABLE sums AS {query}").warnings
     assert column(cluster, f"SELECT n FROM {f'({query})' if route == 'pull' else 'sums'}") == [total]
-    assert list(warned()) == ["query-reads-history"] * warns
-    assert not cluster.sql(query.replace("tariffs", "TOPIC 'tariffs'")).warnings
+    assert not warned()
 
 
 @pytest.mark.parametrize(("grace", "pairs"), [("1 HOUR", []), ("2 DAYS", [10])])

@@ -34,12 +34,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         unit="write",
     ),
     Pitfall(
-        "query-reads-history",
-        "A query reads the earlier versions of a table's rows, for example because it names `rowtime`.",
-        "Declare the source table with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='topic')`. "
-        "For the history, write `FROM TOPIC 'topic'`.",
-    ),
-    Pitfall(
         "obsolete-dead-letter",
         "A dead letter was not resent, because its key has a later record, its original was aborted or is gone, "
         "or its queue no longer reads its topic.",

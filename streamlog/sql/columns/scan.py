@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.columns.rare_fields import NewFields
     from streamlog.sql.pull.key_lookup import KeyLookup
-    from streamlog.sql.pull.row_history import RowHistory
 
 BLOCK_RECORDS: Final = 2_000
 """The size of a block. Its decoded values should fit in the CPU's cache, since a query passes over them repeatedly."""
@@ -49,6 +48,8 @@ _SELECTIVE: Final = 0.15
 ROW_ORDER: Final = "row order"
 """A hidden column that sorts rows as a persistent query merges them: by their partition's time, then its number."""
 _ORDERING: Final = ("rowtime", "rowpartition")
+WRITE_ORDER: Final = (*_ORDERING, "rowoffset")
+"""The columns that sort the rows of a table by their latest records."""
 Select = Callable[[Block, int], Sequence[int]]
 """Takes a block and its size, and returns the indexes of the rows to keep."""
 
@@ -61,7 +62,6 @@ class Scan:
     def __init__(
         self,
         topic: TopicSource,
-        history: RowHistory | None,
         new_fields: NewFields | None = None,
         needs_order: bool = False,
     ) -> None:
@@ -69,18 +69,17 @@ class Scan:
 
         Args:
             topic: The topic and its columns.
-            history: Inspects what is read for updates and deletes.
             new_fields: Inspects what is read, if the topic's columns were inferred from a sample.
-            needs_order: Add the column `ROW_ORDER`, if the topic is a stream with several partitions.
+            needs_order: Add the column `ROW_ORDER`, unless the records are read in that order anyway.
         """
-        is_mixed = topic.partitions > 1 and not topic.is_table
+        is_mixed = topic.partitions > 1 or topic.is_table
+        self._ordering = WRITE_ORDER if topic.is_table else _ORDERING
         self._has_order = (
             needs_order
             and is_mixed
-            and all(name in topic.columns and name not in topic.shown for name in _ORDERING)
+            and all(name in topic.columns and name not in topic.shown for name in self._ordering)
         )
         self.topic = topic
-        self._history = history
         self._new_fields = new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
         self._condition: tuple[Sequence[str], Select] | None = None
@@ -91,15 +90,10 @@ class Scan:
 
     @property
     def is_indexed(self) -> bool:
-        """Whether the lookup can replace the scan, because nothing else selects or inspects the records."""
+        """Whether the lookup can replace the scan, because nothing else selects the records."""
         is_whole = all(ranges == EVERYTHING for ranges in self._ranges.values())
         has_index = self.lookup is not None and self.lookup.is_indexed
-        return (
-            has_index
-            and is_whole
-            and not (self._history and self._history.fields)
-            and self.topic.current_rows is None
-        )
+        return has_index and is_whole and self.topic.current_rows is None
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -145,7 +139,7 @@ class Scan:
     def _cached_rows(self, names: Sequence[str]) -> Snapshot | None:
         """Return the rows of a table from memory, unless a lookup finds them or the query needs the log."""
         topic = self.topic
-        if not topic.is_table or topic.shows_headers(names) or (self._history and self._history.fields):
+        if not topic.is_table or topic.shows_headers(names):
             return None
         if topic.current_rows is not None:
             return topic.current_rows if isinstance(topic.current_rows, Snapshot) else None
@@ -156,14 +150,21 @@ class Scan:
     def _with_order(self, names: Sequence[str]) -> Iterator[tuple[int, Block]]:
         partitions = self.topic.partitions
         newest_ms = [-1] * self.topic.partitions
-        others = [name for name in dict.fromkeys([*names, *_ORDERING]) if name != ROW_ORDER]
+        others = [name for name in dict.fromkeys([*names, *self._ordering]) if name != ROW_ORDER]
         for count, block in self.blocks(others):
-            if count:
+            if not count:
+                continue
+            if self.topic.is_table:
+                block[ROW_ORDER] = [
+                    (time * partitions + partition) * END + offset
+                    for time, partition, offset in zip(*map(block.__getitem__, WRITE_ORDER), strict=True)
+                ]
+            else:
                 partition = block["rowpartition"][0]
                 times = running_max(block["rowtime"], newest_ms[partition])
                 newest_ms[partition] = times[-1]
                 block[ROW_ORDER] = [time * partitions + partition for time in times]
-                yield count, {name: block[name] for name in names}
+            yield count, {name: block[name] for name in names}
 
     def _selected(
         self, fields: set[str], names: Sequence[str], new_fields: NewFields | None
@@ -225,10 +226,9 @@ class Scan:
             return
         checks_times = times != EVERYTHING and not topic.is_table
         fields = fields | {"timestamp"} if checks_times else fields
-        fields = fields if self._history is None else fields | self._history.fields
         with closing(self._polled(partitions, fields)) as polled:
             parts = topic.without_copies(topic.with_later_rows(polled, fields), fields)
-            for part in parts if self._history is None else self._history.inspected(parts):
+            for part in parts:
                 topic.find_hidden_fields(part)
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])

@@ -43,7 +43,6 @@ from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
-from streamlog.files.change_headers import is_change
 from streamlog.files.json_logs import LOG_FIELDS
 from streamlog.files.source_tables import AddedColumns, SourceColumn, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
@@ -208,8 +207,6 @@ class TopicSource:
         """Whether the columns were inferred from only some of the records."""
         self.keeps_copies = False
         """Whether resent dead letters are rows in addition to their originals."""
-        self.first_change: tuple[bytes | None, Headers] | None = None
-        """The key and headers of the first sampled row of a database table."""
         self._text_columns: dict[str, str | None] = {}
         """The field of each hidden column that holds unparsed CSV cells, or None for the entire value."""
         self._json_columns: dict[str, str | None] = {}
@@ -579,9 +576,6 @@ class TopicSource:
         for part in current if self.current_rows else self._parts(fields, SAMPLE_RECORDS):
             self._example = self._example or part.between(0, 1)
             self._add(part)
-            if self.first_change is None and part.headers and is_change(part.headers[0]):
-                records = zip(part.keys or (), part.values or (), part.headers, strict=True)
-                self.first_change = next(((key, headers) for key, row, headers in records if row), None)
             seen += len(part)
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:
@@ -624,12 +618,7 @@ class TopicSource:
         if replica.first_scan == self._nonce or (captured := self.captured_table()):
             return None
         has_cells = isinstance(values, JsonValues) and any(map(values.uses_cell_types, values.columns))
-        if (
-            self._example
-            and self.is_sample
-            and self.has_described_columns
-            and not (has_cells or self.first_change)
-        ):
+        if self._example and self.is_sample and self.has_described_columns and not has_cells:
             replica.plain_sample = (self.reading, self._source_tables, self._topic_id()), self._example
         await_own_outputs(self.cluster, self.name, is_lookup=True)
         definition = self.reading, self._source_tables, self.declaration, self.key_layout

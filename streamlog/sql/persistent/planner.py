@@ -27,14 +27,13 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
-from streamlog.sql.persistent.catalogue.added_versions import added_versions_advice
 from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.key_zones import has_zones, names_in_keys
-from streamlog.sql.persistent.catalogue.readings import implies_lookups, reading_of
+from streamlog.sql.persistent.catalogue.readings import implied_table, implies_lookups, reading_of
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB, STANDARD, QueryOptions
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
@@ -187,9 +186,13 @@ class Planner:
         """Return how to read a topic. A stored query keeps what it chose, even if that was no description."""
         if use.before is None or not use.before.query or topic not in self.inputs(use.before):
             description = description_of(self._cluster, topic) if use.is_new else None
-            if description is None or use.query is None or not may_be_table:
-                return None if description is None else Reading(description)
-            return reading_of(description, topic, use.query, use.wants_rows)
+            if use.is_new and use.query is not None and may_be_table:
+                if description is not None and description.kind is not None:
+                    return reading_of(description, topic, use.query, use.wants_rows)
+                table = implied_table(self._cluster, topic, description)
+                if table and (reading := reading_of(table, topic, use.query, use.wants_rows)).is_table:
+                    return reading
+            return None if description is None else Reading(description)
         stored = use.before.found.get(topic + _READING)
         if not isinstance(stored, str):
             return None
@@ -534,7 +537,6 @@ class Planner:
         side.key_forms = use.key_forms
         entry = self._catalogue.find(node.name)
         if not side.is_table:
-            side.versions_advice = added_versions_advice(side.source, node, query)
             side.has_values &= not use.options.reads_tombstones
         side.is_followed = side.has_current_rows or (side.is_table and use.options.follows_tables)
         wants_latest = node.as_of is None and (use.is_ksqldb or use.options.is_earlier)

@@ -135,7 +135,7 @@ class MaterializedTable:
             with suppress(IllegalStateError, SqlError):
                 found = self._stored(self._view[1])
         if found is None:
-            scan = Scan(self.topic, None)
+            scan = Scan(self.topic)
             scan.lookup = self.lookup
             yield from self.topic.blocks(names, follows) if follows else scan.blocks(names)
             return

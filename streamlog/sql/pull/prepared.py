@@ -53,7 +53,7 @@ def _has_one_source(query: syntax.Query) -> bool:
     source = query.source
     has_windows = source.windows is not None or (query.window is not None and query.window.time is not None)
     return bool(source.name) and not (
-        query.joins or source.query or source.is_topic or has_windows or depends(query)
+        query.joins or source.query or source.is_topic or source.as_of or has_windows or depends(query)
     )
 
 

@@ -47,13 +47,14 @@ from streamlog.sql.functions.zone_marks import is_marking, marking_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
+from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.local_times import check_local_times, check_mixed_zones
 from streamlog.sql.pull.materialized_tables import MaterializedTable
+from streamlog.sql.pull.past_rows import check_unchanged
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
@@ -115,9 +116,11 @@ def _depends_on_order(query: syntax.Query) -> bool:
     )
 
 
-def _needs_row_order(query: syntax.Query) -> bool:
-    """Return whether a statement has an aggregate whose result shows the order of its rows."""
+def _needs_row_order(query: syntax.Query, of_table: bool = False) -> bool:
+    """Return whether a statement has an aggregate whose result shows the order of a stream's or a table's rows."""
     calls = (part.name for part in parts_of(query) if isinstance(part, syntax.Call))
+    if of_table:
+        return any(name.endswith("_BY_OFFSET") for name in calls)
     return any(name in AGGREGATES and AGGREGATES[name].name in IN_ROW_ORDER for name in calls)
 
 
@@ -329,7 +332,9 @@ class Statement:
         table = tables[0][0]
         order: syntax.Expression | None = None
         streams = [(name, rows) for name, (rows, is_table) in zip(names, tables, strict=True) if not is_table]
-        if streams and ROW_ORDER in streams[0][1].columns and _needs_row_order(self._query):
+        if not streams and not query.joins and ROW_ORDER in table.columns:
+            order = syntax.Name(ROW_ORDER)
+        elif streams and ROW_ORDER in streams[0][1].columns and _needs_row_order(self._query):
             order = syntax.Name(ROW_ORDER, streams[0][0] if query.joins else None)
         if query.joins:
             sides = [JoinSource(name, table) for name, (table, _) in zip(names, tables, strict=True)]
@@ -349,7 +354,7 @@ class Statement:
             stored = None
             if not source.is_topic:
                 context.catch_up([source.name])
-                # Only the topic shows whether rows have changed, which `RowHistory` checks for AS OF.
+                # Only the topic shows whether rows have changed, which matters for AS OF.
                 stored = context.stores.table(source.name) if source.as_of is None else None
             self._sources[key] = (
                 context.planner.table(self._text, source, self._query) if stored is None else (stored, True)
@@ -378,15 +383,16 @@ class Statement:
         table, is_table = self._named(source)
         if isinstance(table, MaterializedTable):
             return table, is_table
-        history = RowHistory(self._context.cluster, table, source, self._query, is_pull=True)
-        needs_order = _needs_row_order(self._query)
+        if source.as_of is not None and not is_clock(source.as_of) and not self._is_dry_run:
+            check_unchanged(self._context.cluster, table)
+        needs_order = _needs_row_order(self._query, is_table)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:
-            return Scan(table, history, needs_order=needs_order), is_table
+            return Scan(table, needs_order=needs_order), is_table
         if self._is_dry_run:
             return _NoRows(table, table.inferred_fields), is_table
         self._new_fields.append(NewFields(table, self._query))
-        return Scan(table, history, self._new_fields[-1], needs_order), is_table
+        return Scan(table, self._new_fields[-1], needs_order), is_table
 
     def _must_share(self, source: syntax.TableReference) -> bool:
         """Return whether a source names a WITH query that is used again, and could then have other rows."""

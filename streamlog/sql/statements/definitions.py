@@ -42,7 +42,6 @@ from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of,
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.upgrade.steps import upgraded
 from streamlog.sql.persistent.workers.error_policy import split_policy
-from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.leftovers import check_leftovers
 from streamlog.sql.statements.schema_columns import (
@@ -186,7 +185,6 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
-    _check_history(context, text, made, entry)
     return _start(context, made, entry, persistent, replacement)
 
 
@@ -255,15 +253,6 @@ def _needs_key_copies(persistent: Continuous, keys: list[str], options: dict[str
     is_free = options.keys().isdisjoint(("key_in_value", "wrap_single_value", "format", "value_format"))
     traits = result_traits(persistent.found)
     return is_free and not persistent.is_ksqldb and any(traits.field(key).kind in TIMES for key in keys)
-
-
-def _check_history(context: Context, text: str, made: syntax.CreateAs, entry: CatalogueEntry) -> None:
-    """Warn if a new query takes the changes of a table for its rows."""
-    joined = [join.source for join in made.query.joins if join.before_ms is None]
-    for source in sources_of(made.query):
-        if (made.kind == "TABLE" or source in joined) and not context.planner.is_table(entry, source):
-            history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
-            (history.inspect_all if made.kind == "TABLE" else history.check_joined)(made.name)
 
 
 def _start(

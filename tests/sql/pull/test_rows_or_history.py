@@ -1,6 +1,5 @@
-"""The warnings of queries that take a described table's changes for its rows, or the reverse."""
+"""A query reads the current rows of a described table, whichever columns it names."""
 
-import re
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass
@@ -25,27 +24,41 @@ def cluster():
         yield cluster
 
 
-def test_rowtime_reads_changes_and_both_remedies_work(cluster):
-    rows = cluster.sql("SELECT ward FROM t ORDER BY rowtime")
-    changes, (warning,) = [("north",), ("east",), ("south",), (None,)], rows.warnings
-    assert list(rows) == changes
-    history, current = re.findall(r"write FROM (TOPIC '\w+'|\(.*\))", warning.message)
-    for source, expected in (history, changes), (current, [("south",)]):
-        rows = cluster.sql(f"SELECT ward FROM {source} ORDER BY rowtime")
-        assert (list(rows), rows.warnings) == (expected, ())
+CURRENT = {
+    "SELECT key, ward, rowtime AS at FROM t": [(1, "west", 9), (2, "east", 5), (3, "east", 6)],
+    "SELECT key, ward FROM t WHERE rowoffset >= 0 AND rowtime < 6": [(2, "east")],
+    "SELECT key, headers['by'] AS nurse FROM t": [(1, "eve"), (2, "bob"), (3, "ann")],
+    "SELECT ward, MAX(rowtime) AS at, COUNT(*) AS n FROM t GROUP BY ward": [("east", 6, 2), ("west", 9, 1)],
+    "SELECT key, ward FROM t ORDER BY rowtime LIMIT 1": [(2, "east")],
+    "SELECT key, LAG(key) OVER (ORDER BY rowtime) AS earlier FROM t": [(1, 3), (2, None), (3, 2)],
+    "SELECT ward, LATEST_BY_OFFSET(key) AS last FROM t WHERE key > 0 GROUP BY ward": [
+        ("east", 3),
+        ("west", 1),
+    ],
+    "SELECT LATEST_BY_OFFSET(ward) AS last, COUNT(*) AS n FROM t": [("west", 3)],
+}
 
 
-def test_new_table_is_warned_of_changes(cluster):
-    (warning,) = cluster.sql(
-        "CREATE TABLE w AS SELECT ward, MAX(rowtime) AS at FROM t GROUP BY ward"
-    ).warnings
-    assert "omit rowtime" in warning.message
-    (stream,) = re.findall(r"CREATE STREAM .*?\)", warning.message)
-    created = cluster.sql(
-        f"{stream}; CREATE TABLE v AS SELECT ward, MAX(rowtime) AS at FROM changes GROUP BY ward"
-    )
-    assert created.warnings == ()
-    assert {row.ward for row in cluster.sql("SELECT * FROM v")} == {"north", "east", "south"}
+@pytest.mark.parametrize("route", ["pull", "created before", "created after"])
+@pytest.mark.parametrize("query", CURRENT)
+def test_record_metadata_is_that_of_the_current_rows(cluster, query, route):
+    table = cluster.declare_topic("t", key=int, value=Patient, table=True, partitions=2)
+    table.write(Patient("north"), key=3, timestamp=4)
+    if route == "created before":
+        cluster.sql(f"CREATE TABLE v AS {query}; SELECT * FROM v")
+    for key, ward, time, nurse in (2, "east", 5, "bob"), (3, "east", 6, "ann"), (1, "west", 9, "eve"):
+        table.write(Patient(ward), key=key, timestamp=time, headers={"by": nurse})
+    if route == "created after":
+        cluster.sql(f"CREATE TABLE v AS {query}")
+    rows = cluster.sql(query if route == "pull" else "SELECT * FROM v")
+    assert (sorted(map(tuple, rows)), rows.warnings) == (CURRENT[query], ())
+
+
+def test_topic_and_stream_have_the_history(cluster):
+    cluster.sql("CREATE STREAM changes WITH (kafka_topic='t')")
+    for source in "TOPIC 't'", "changes":
+        rows = cluster.sql(f"SELECT ward FROM {source} WHERE ward IS NOT NULL ORDER BY rowtime")
+        assert list(rows) == [("north",), ("east",), ("south",)]
 
 
 def test_temporal_join_reads_the_history_on_purpose(cluster):
@@ -58,22 +71,6 @@ def test_temporal_join_reads_the_history_on_purpose(cluster):
     )
     assert created.warnings == ()
     assert list(cluster.sql("SELECT * FROM w ORDER BY ward")) == [("north", 1), ("south", 1)]
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "SELECT key, LATEST_BY_OFFSET(ward), MAX(rowtime) FROM t GROUP BY key",
-        "SELECT LAG(ward) OVER (PARTITION BY key ORDER BY rowtime) FROM t",
-        "SELECT LAG(key) OVER (PARTITION BY ward ORDER BY key) FROM t",
-        "SELECT * FROM t QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY ward) = 1",
-        "SELECT COUNT(*) OVER (PARTITION BY a.key) FROM t a JOIN t b ON a.ward = b.ward",
-        "SELECT rowtime FROM unchanged",
-    ],
-)
-def test_no_false_alarm(cluster, text):
-    cluster.declare_topic("unchanged", key=int, value=int, table=True, partitions=2).write(1, key=1)
-    assert cluster.sql(text).warnings == ()
 
 
 @pytest.mark.parametrize("form", ["{}", "(SELECT * FROM {})"])
@@ -93,3 +90,7 @@ def test_lag_by_the_key_of_a_polled_table(cluster, tmp_path, form):
     assert (list(rows), rows.warnings) == ([(None,)], ())
     rows = cluster.sql(text.format("TOPIC 'tickets'"))
     assert (list(rows), rows.warnings) == ([(None,), (1,)], ())
+    text = "SELECT changed, rowoffset, rowtime > 0 FROM tickets"
+    assert list(cluster.sql(text)) == [(2, list(cluster.topic("tickets").read())[-1].offset, True)]
+    with pytest.raises(streamlog.errors.SqlError, match="rows were updated or deleted"):
+        cluster.sql("SELECT * FROM t JOIN tickets FOR SYSTEM_TIME AS OF t.rowtime AS k ON t.key = k.id")

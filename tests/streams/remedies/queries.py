@@ -6,7 +6,6 @@ from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
-from streamlog import count
 from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.connectors import resend
 from streamlog.sql.exports import Export
@@ -518,26 +517,6 @@ def table_key_without_a_type(shop):
     table = quoted(shop.error(shop.sql, f"CREATE STREAM other {join}"), r"join (\(SELECT.*?\))")
     shop.sql(f"CREATE TABLE other {join.replace('rates', table)}")
     check_stream(shop, [sale for sale in shop.sales if sale[1]["n"] == 1], "other")
-
-
-@follows("DROP TABLE {} DELETE TOPIC; ")
-def history_of_a_compacted_topic(shop):
-    shop.cluster.create_topic("stock", partitions=2, cleanup_policy="compact")
-    send(shop.cluster, "stock", [(key, {"id": key, **row}) for key, row, _ in shop.sales])
-    create = f"CREATE TABLE totals {SUMS.replace('sales', 'stock')}"
-    shop.messages += [warning.message for warning in shop.sql(create).warnings]
-    shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
-    shop.check_table({key: row["n"] for key, row, _ in shop.sales})
-
-
-@follows("DROP STREAM {} DELETE TOPIC; ")
-def join_with_the_table_of_an_application(shop):
-    shop.delete_before(START + HOUR)  # the table has its rows only as of the last hour
-    shop.run(lambda app, sales: sales.group_by_key().aggregate("shops", size=count()).to("shops"))
-    create = "CREATE STREAM copy AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.key"
-    shop.messages += [warning.message for warning in shop.sql(f"CREATE {SALES}; {create}").warnings]
-    shop.sql(f"{quoted(shop.messages[-1], 'after: (.*); for the history')}; {create}")
-    check_stream(shop, shop.remaining)
 
 
 @follows("To treat such values as NULL, use TRY_CAST")

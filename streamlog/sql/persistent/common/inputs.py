@@ -13,11 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
-from zlib import crc32
 
 import msgspec
 
-from streamlog import pitfalls
 from streamlog.errors import SqlError
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
@@ -32,7 +30,6 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, has_any_scale, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.catalogue.readings import HISTORY_WARNING
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
@@ -57,8 +54,6 @@ _KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 """Types for which equal values serialize to equal keys."""
 _NO_KEY: Final = object()
 _CONVERTED_KEYS_MAX: Final = 10_000
-_SAMPLED_PER_BATCH: Final = 500
-_SAMPLED_KEYS_MAX: Final = 100_000
 
 
 class QuerySource(msgspec.Struct):
@@ -88,8 +83,6 @@ class QuerySource(msgspec.Struct):
     """The key columns of a table that a join compares with declared UUIDs; see `uuid_keys`."""
     checks_keys: bool = False
     """Whether the keys are compared as bytes, so that another spelling stops the query."""
-    versions_advice: tuple[str, str] | None = None
-    """The message and the remedy for a replaced row, if an aggregate adds up the changes of a table."""
     is_followed: bool = False
     """Whether it is a table whose changes update the results of earlier records, unless the join has AS OF."""
     lookup_rule: LookupRule = LookupRule()
@@ -450,8 +443,6 @@ class RowDecoder:
         )
         self._format = source.rows_as(schema.type, fields) if fields and is_simple else None
         self._kinds = {schema.type, type(None)} if side.has_values else {schema.type}
-        self._versions: dict[bytes, tuple[int, int]] = {}
-        """The time and checksum of each sampled key's first record, which may be read again after a failure."""
 
     def __call__(self, batch: Batch) -> list[Any]:
         with marking_zones():
@@ -468,8 +459,6 @@ class RowDecoder:
             check_row_keys(self._side.source.name, keys, batch.records)
         if self._side.checks_keys:
             self._check_keys(batch, keys)
-        if self._side.versions_advice:
-            self._check_versions(batch, keys, *self._side.versions_advice)
         if self._needs_key and has_none(keys):
             return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
         return rows
@@ -490,16 +479,6 @@ class RowDecoder:
                     is_mistake=True,
                 )
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
-
-    def _check_versions(self, batch: Batch, keys: list[bytes | None], message: str, remedy: str) -> None:
-        if len(self._versions) > _SAMPLED_KEYS_MAX:
-            self._versions.clear()
-        for index, key in enumerate(keys[:_SAMPLED_PER_BATCH]):
-            version = batch.timestamps[index], crc32(batch.records[index] or b"")
-            if key and self._versions.setdefault(key, version) != version:
-                topic = self._side.source.name
-                pitfalls.warn(HISTORY_WARNING, f"topic {topic!r}", message, count=0, remedy=remedy)
-                return
 
     def _columns(self, rows: list[Any]) -> Block:
         fields = zip(self._names, self._schema.fields.values(), strict=True)

@@ -20,7 +20,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Named, Plan
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.scan import ROW_ORDER
+from streamlog.sql.columns.scan import ROW_ORDER, WRITE_ORDER
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, STRING, UNKNOWN, SqlType, either
@@ -509,14 +509,29 @@ def _scan(source: syntax.TableReference, side: QuerySource, has_order: bool) -> 
 
 
 def _by_order(call: AggregateCall, relation: Relation) -> AggregateCall:
-    """Replace an aggregate such as LATEST_BY_OFFSET(x) with one that can retract the rows of a followed join."""
+    """Replace an aggregate such as LATEST_BY_OFFSET(x) with one that can retract the rows of a table or join."""
     about = AGGREGATES.get(_BY_ORDER.get(call.about.name, ""))
     column = next((name for name in relation.columns if name.endswith(f".{ROW_ORDER}")), None)
-    if about is None or column is None or call.constants:
+    if about is None or call.constants:
         return call
+    if column is None:
+        order = _write_order(relation) if call.about.name == "LATEST_BY_OFFSET" else None
+        if order is None:
+            return call
+        types = (*call.types, SqlType("ARRAY", BIGINT))
+        return AggregateCall(about, about.make(None), (*call.arguments, order), call.type, types=types)
     # The unmatched rows of the table in an outer join come from no record.
     arguments = (*call.arguments, syntax.Call("COALESCE", (syntax.Name(column), syntax.Literal(""))))
     return AggregateCall(about, about.make(None), arguments, call.type, types=(*call.types, STRING))
+
+
+def _write_order(relation: Relation) -> syntax.Expression | None:
+    """Return an expression that sorts the current rows of a single table by their latest records."""
+    scans = [scan for scan in relations_in(relation) if isinstance(scan, Scan)]
+    if len(scans) != 1 or not scans[0].side.has_current_rows:
+        return None
+    names = [scans[0].column(name) for name in WRITE_ORDER]
+    return syntax.MakeArray(tuple(map(syntax.Name, names))) if set(names) <= set(relation.columns) else None
 
 
 def _table(rows: NamedRelation) -> Scan | None:
