@@ -61,6 +61,8 @@ IGNORES(Broker, key_indexes, "used only for indexed topics, which clear Partitio
 IGNORES(Broker, _service_deadline_ms, "the service thread recomputes it when it is woken")
 IGNORES(Broker, _tick, "belongs to the service thread")
 IGNORES(Broker, _is_serving, "belongs to the service thread")
+IGNORES(Broker, publishing, "the fast path publishes one partition")
+IGNORES(Broker, publications, "the fast path publishes one partition")
 
 READS(Partition, takes_all)
 READS(Partition, needs_keys)

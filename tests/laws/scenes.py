@@ -125,8 +125,10 @@ def by_name(*functions):
 
 
 def exists(backend, **names):
-    """Return whether a backend has the features of a cell. Apache Kafka has no event stores."""
-    return backend != "kafka" or not any("event_store" in name for name in names.values())
+    """Return whether a backend has the features of a cell. Apache Kafka has no event stores and no `transact`."""
+    return backend != "kafka" or not any(
+        re.search(r"event_store|transact(_|$)", name) for name in names.values()
+    )
 
 
 def field_of(item, name):

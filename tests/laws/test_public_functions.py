@@ -58,6 +58,8 @@ ON_AN_AXIS = {
     "Streams.stream": "stream",
     "Streams.table": "table_store",
     "Table.to": "stream_table",
+    "TableTransaction.schedule": "transact_schedule",
+    "TableTransaction.write": "transact",
     "Topic.get": "get",
     "Topic.items": "items",
     "Topic.read": "read",

@@ -315,7 +315,7 @@ LOOSE_VALUES = {
 
 def takes(writer, loose, **_):
     """Streams take anything that fits, and producers a subclass. The other writers require the class itself."""
-    is_exact = writer.endswith(("write", "event_store", "source_function"))
+    is_exact = writer.endswith(("write", "transact", "event_store", "source_function"))
     return "stream" in writer or (loose == "subclass" and not is_exact)
 
 

@@ -61,6 +61,17 @@ def schedule(scene, pairs):
         scene.delayed.schedule(scene.target, value, key=key, delay="1h")
 
 
+def transact(scene, pairs):
+    scene.cluster.transact(lambda step: [step.write(scene.target, value, key) for key, value in pairs])
+
+
+def transact_schedule(scene, pairs):
+    queue = scene.delayed = scene.queue(scene.target)
+    scene.cluster.transact(
+        lambda step: [step.schedule(queue, scene.target, value, key, delay="1h") for key, value in pairs]
+    )
+
+
 def event_store(scene, pairs):
     store = scene.cluster.event_store("copies", **scene.declarations["copies"])
     for key, value in pairs:
@@ -136,6 +147,28 @@ def source_function(scene, pairs, **policy):
             yield [Record(key=key, value=value) for key, value in pairs], {"done": True}
 
     scene.run_source(read, **connector_policy(**policy))
+
+
+@in_asyncio
+async def aio_transact(scene, pairs):
+    def change(step):
+        for key, value in pairs:
+            step.write(scene.target, value, key)
+
+    await scene.cluster.transact(change)
+
+
+def aio_transact_schedule(scene, pairs):
+    @in_asyncio
+    async def run(scene):
+        def change(step):
+            for key, value in pairs:
+                step.schedule(scene.queue(scene.target), scene.target, value, key, delay="1h")
+
+        await scene.cluster.transact(change)
+
+    scene.delayed = scene.queue(scene.target)
+    run(scene)
 
 
 @in_asyncio
@@ -286,6 +319,7 @@ PIPELINES = by_name(
 WITH_CLASS = PIPELINES | by_name(
     *(write, send, send_many, transaction, schedule, event_store, batch_event_store),
     *(aio_write, aio_send, aio_send_many, aio_schedule, aio_event_store),
+    *(transact, transact_schedule, aio_transact, aio_transact_schedule),
 )
 QUERIES = {
     "sql_create": query("CREATE STREAM copies {} AS SELECT * FROM items"),
