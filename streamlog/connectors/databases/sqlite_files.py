@@ -19,6 +19,11 @@ from streamlog.errors import ConfigError, ConnectorError, StreamlogError
 from streamlog.values.descriptions import EVENTS, TABLE
 
 
+def is_file(location: str) -> bool:
+    """Return whether a database's location is the path of a file. That of a server is a digest."""
+    return os.path.isabs(location)
+
+
 def is_same_database(replace: bool, append: bool) -> bool | None:
     """Return the user's decision, given the options. Raise `ConfigError` if they contradict each other."""
     if replace and append:
@@ -46,7 +51,7 @@ def join_other_files(
         other
         for other in descriptions_of(cluster, topic)
         if other.location and other.source != destination.connector and other.location[0] != location[0]
-        if os.path.isabs(other.location[0]) and os.path.isabs(location[0])  # a server's location is a digest
+        if is_file(other.location[0]) and is_file(location[0])
     ]
     if not others or destination.is_transformed:
         return False

@@ -36,7 +36,7 @@ from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE
 from streamlog.connectors.databases.query_source import ID, ROWS_MAX, SPOOL_BYTES_MAX, as_key
 from streamlog.connectors.databases.source_dialects import correct_types, shortest_single, source_dialect
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.sqlite_files import is_same_database, join_other_files
+from streamlog.connectors.databases.sqlite_files import is_file, is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.databases.topic_rows import NEW_TOPIC, TopicRows, digest_of
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
@@ -358,7 +358,8 @@ class TableSource(Source):
         # The equal rows of two databases must not share a key. SQLite files have their own check.
         others = {other.location for other in descriptions_of(cluster, topic) if other.source != name}
         others -= {None, (self._dialect.location(), table.qualified_name)}
-        return f"{name} " if self._is_same is False or (others and self._database.name != "sqlite") else ""
+        is_shared = others and not is_file(self._dialect.location())
+        return f"{name} " if self._is_same is False or is_shared else ""
 
     def _continues_rows(
         self, stored: TopicRows, topic: str, rows: Description, keys: Callable[[], Iterator[bytes]]

@@ -45,6 +45,16 @@ Offsets = dict[str, dict[int, int]]
 T = TypeVar("T")
 
 
+class FilledOutput(msgspec.Struct, frozen=True):
+    """The version of a sink that has filled its topic."""
+
+    sink: str
+    stores: list[str]
+    topic_id: str
+    """Empty if a function chooses the topic."""
+    code: dict[str, str]
+
+
 class InputPart(msgspec.Struct, frozen=True, omit_defaults=True):
     """An input topic, as the stores know it."""
 

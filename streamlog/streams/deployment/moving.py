@@ -18,8 +18,10 @@ from streamlog.streams.deployment.manifest import (
     BACKFILLS,
     GROWN,
     MANIFEST,
+    OUTPUTS,
     POSITION,
     Backfill,
+    FilledOutput,
     InputPart,
     Manifest,
     Position,
@@ -85,6 +87,10 @@ def translated_entry(key: bytes, value: bytes, copies: Translation) -> tuple[byt
     if name == BACKFILLS:
         backfills = msgspec.json.decode(value, type=list[Backfill])
         return key, msgspec.json.encode([_backfill(backfill, copies) for backfill in backfills])
+    if name == OUTPUTS:
+        outputs = msgspec.json.decode(value, type=list[FilledOutput])
+        moved = [replace(output, topic_id=copies.topic_id(output.topic_id)) for output in outputs]
+        return key, msgspec.json.encode(moved)
     if name.startswith(GROWN):
         return (GROWN + copies.topic_id(name.removeprefix(GROWN))).encode(), value
     return None

@@ -20,7 +20,7 @@ from streamlog.errors import AuthorizationError
 from streamlog.record import Record
 from streamlog.streams.deployment.comparison import Facts, edited_steps, other_version
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
-from streamlog.streams.deployment.manifest import OUTPUTS
+from streamlog.streams.deployment.manifest import OUTPUTS, FilledOutput
 from streamlog.streams.deployment.outdated_outputs import other_writer
 from streamlog.streams.deployment.parts import output_code, tables_written_by
 from streamlog.streams.deployment.survey import read_committed
@@ -38,16 +38,6 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 CHUNK_ROWS: Final = 1_000
-
-
-class FilledOutput(msgspec.Struct, frozen=True):
-    """The version of a sink that has filled its topic."""
-
-    sink: str
-    stores: list[str]
-    topic_id: str
-    """Empty if a function chooses the topic."""
-    code: dict[str, str]
 
 
 class TableOutputs:

@@ -40,11 +40,13 @@ def test_saved_results_are_compared(cli):
     saved = json.loads(Path("a.json").read_text())
     for name, rate in (("a.json", 120), ("b.json", 100)):
         trials = [{**trial, "achieved_rate": rate} for trial in saved["trials"]]
-        Path(name).write_text(json.dumps({**saved, "trials": trials}), encoding="utf-16")
+        Path(name).write_text(json.dumps({**saved, "trials": trials}), encoding="utf-8-sig")
     slower = cli("perf", "compare", "a.json", "b.json")
     assert slower.code == 1 and "+20.0%" in slower.text
     assert cli("perf", "compare", "a.json", "b.json", "--tolerance", "0.3").code == 0
     cli("perf", "compare", "orders.csv", "a.json").failed(1, "not a saved pipeline benchmark")
+    Path("b.json").write_text(json.dumps(saved), encoding="utf-16")
+    cli("perf", "compare", "a.json", "b.json").failed(1, "save it as UTF-8")
 
 
 @pytest.mark.parametrize("source", [("--from-function", "timed.py:order"), ("--from-topic", "orders")])
