@@ -210,12 +210,13 @@ def test_stars_keep_their_columns_when_a_source_gains_more(cluster):
         cluster.sql("DROP STREAM bids")
 
 
-def test_replacement_can_change_only_what_follows_the_state(cluster):
-    query = "TABLE r AS SELECT a, SUM(b) {} AS total FROM (SELECT {} FROM bids) GROUP BY a"
-    cluster.sql("CREATE " + query.format("", "item AS a, price AS b"))
-    cluster.sql("CREATE OR REPLACE " + query.format("+ 0", "item AS a, price AS b"))
-    with pytest.raises(SqlError, match="state is incompatible"):
-        cluster.sql("CREATE OR REPLACE " + query.format("", "price AS a, item AS b"))
+def test_replacement_equals_its_select(cluster):
+    query = "SELECT a, SUM(b) {} AS total FROM (SELECT {} FROM bids) GROUP BY a"
+    cluster.sql("CREATE TABLE r AS " + query.format("", "item AS a, price AS b"))
+    for edited in query.format("+ 1", "item AS a, price AS b"), query.format("", "price AS a, item AS b"):
+        rows(cluster, "SELECT * FROM r")
+        cluster.sql(f"CREATE OR REPLACE TABLE r AS {edited}")
+        assert rows(cluster, "SELECT * FROM r") == rows(cluster, edited)
 
 
 def test_shared_source_and_subquery_are_computed_once(cluster):

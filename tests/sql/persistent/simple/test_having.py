@@ -88,12 +88,19 @@ def test_growing_session_is_deleted_only_if_it_was_written(game):
 
 
 @pytest.mark.parametrize("form", ["plain", "tumbling"])
-@pytest.mark.parametrize("edit", ["CREATE OR REPLACE", "DROP TABLE alerts; CREATE"])
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "CREATE OR REPLACE TABLE alerts",
+        "CREATE OR REPLACE TABLE alerts WITH (on_change='accept')",
+        "DROP TABLE alerts; CREATE TABLE alerts WITH (on_change='accept')",
+    ],
+)
 @pytest.mark.parametrize("scores", [(8, 9), (60, 8, 9)])
 def test_row_of_an_earlier_query_is_deleted_once(game, form, edit, scores):
     game.sql(f"CREATE TABLE alerts {FORMS[form]}")
     game.reach(7)
-    game.sql(f"{edit} TABLE alerts {FORMS[form]}0; PAUSE alerts; RESUME alerts")
+    game.sql(f"{edit} {FORMS[form]}0; PAUSE alerts; RESUME alerts")
     game.reach(*scores)
     assert game.written().endswith("+-")
 
