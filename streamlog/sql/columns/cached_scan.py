@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streamlog.client.cancellation import check_cancelled
@@ -156,11 +157,13 @@ class CachedScan:
         """Return some rows of a block. A few are decoded by themselves, unless their column is there."""
         is_few = rows is not None and len(rows) * 16 < len(block.keys)
         found: Block = {}
+        # With one index, `itemgetter` would return the value itself.
+        gather = rows and (itemgetter(*rows) if len(rows) > 1 else itemgetter(slice(rows[0], rows[0] + 1)))
         for name, (identity, decode) in columns.items():
             self._used.add(identity)
             values = block.current_column(identity) if is_few else self._column(block, identity, decode)
             if values is not None:
-                found[name] = values if rows is None else [values[row] for row in rows]
+                found[name] = list(gather(values)) if gather else values
         if others := [name for name in columns if name not in found]:
             found |= self._decoder.block(block.records(rows), others)
         return found

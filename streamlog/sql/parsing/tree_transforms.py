@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial, reduce
 from typing import Any
@@ -23,18 +24,31 @@ from streamlog.sql.syntax import (
 from streamlog.sql.typedefs import Fingerprint, Parameters
 
 _NOT_COMPARED = ("at", "width", "digits", "type", "has_number")
+_LEAVES = frozenset({type(None), bool, int, str})
+_recent_walks: deque[list[Node]] = deque(maxlen=3)
+"""The parts of the last queries. Planning searches a query many times, and a tree never changes."""
+_RECENT_PARTS_MAX = 1_000
 
 
 def parts_of(node: Node) -> Iterator[Node]:
-    """Yield a node and all its descendants, parents first."""
-    pending: list[object] = [node]
+    """Iterate over a node and all its descendants, parents first."""
+    for known in tuple(_recent_walks):
+        if known[0] is node:
+            return iter(known)
+    parts: list[Node] = []
+    pending: list[Any] = [node]
     while pending:
         value = pending.pop()
+        if type(value) in _LEAVES:
+            continue
         if isinstance(value, Node):
-            yield value
+            parts.append(value)
             pending += astuple(value)[::-1]
         elif isinstance(value, tuple):
-            pending += reversed(value)
+            pending += value[::-1]
+    if isinstance(node, Query) and len(parts) <= _RECENT_PARTS_MAX:
+        _recent_walks.append(parts)
+    return iter(parts)
 
 
 def columns_in(node: object, of_lambda: frozenset[str] = frozenset()) -> Iterator[Name]:
