@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.files.generic_logs import PAIR_KEYS
+from streamlog.files.generic_logs import LEVEL_WORDS, PAIR_KEYS
 from streamlog.files.log_times import numeric_date, parse_timestamp
 
 LOG_FIELDS: Final = {
@@ -21,6 +21,7 @@ LOG_FIELDS: Final = {
     "message": PAIR_KEYS["message"],
 }  # fmt: skip
 """The fields in which common loggers put each log column, in lower case. The first that a line has counts."""
+_LEVELS: Final = frozenset(LEVEL_WORDS.split("|"))
 
 
 def log_field(fields: Mapping[str, Any], column: str, today: date) -> tuple[str, str] | None:
@@ -33,6 +34,8 @@ def log_field(fields: Mapping[str, Any], column: str, today: date) -> tuple[str,
     """
     for name in LOG_FIELDS[column]:
         value = fields.get(name)
+        if value is None and name.startswith("log.") and isinstance(nested := fields.get("log"), dict):
+            value = nested.get(name.removeprefix("log."))
         if isinstance(value, dict):  # MongoDB
             value = value.get("$date")
         text = str(value) if isinstance(value, str | int | float) else ""
@@ -41,6 +44,23 @@ def log_field(fields: Mapping[str, Any], column: str, today: date) -> tuple[str,
             # The Elastic Common Schema, which `LogHandler` writes, has the logger's level in lower case.
             return name, text.upper() if name == "log.level" else text
     return None
+
+
+def is_logged(entry: Mapping[str, Any], is_from_log: bool) -> bool:
+    """Return whether a JSON object is a log line, and not other data that has a level or a message.
+
+    Args:
+        entry: The object.
+        is_from_log: Whether it comes from a file that is named like a log, or is among lines of a text log.
+    """
+    fields = {name.lower(): field for name, field in entry.items()}
+    level, message = (log_field(fields, name, date.min) for name in ("level", "message"))
+    if is_from_log or level is None:
+        return is_from_log and bool(level or message)
+    is_level = level[1].upper() in _LEVELS or (
+        "msg" in fields and "pid" in fields
+    )  # pino and Bunyan have numbers
+    return is_level and level[0] != "severity" and bool(message or fields.keys() & LOG_FIELDS["time"])
 
 
 def is_json_entry(line: bytes) -> bool:

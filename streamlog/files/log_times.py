@@ -7,7 +7,7 @@
     05.01.2026 10:00:01              01/05/26 10:00:01      the order of day, month and year must be known
 
 A timestamp with a UTC offset or an unambiguous zone abbreviation is converted to UTC. Any other is taken as
-written. The patterns only find the parts of a timestamp in a line, and `values.times` reads its date.
+written; see `log_zones.py`. The patterns only find the parts of a timestamp, and `values.times` reads its date.
 """
 
 from __future__ import annotations
@@ -99,14 +99,10 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
     return None
 
 
-def lacks_zone(line: str) -> bool:
-    """Return whether the first timestamp of a line has neither a UTC offset nor an unambiguous zone."""
-    text = TIMESTAMP.search(line)
-    return text is not None and not has_zone(text[0])
-
-
 def has_zone(text: str) -> bool:
     """Return whether `parse_timestamp` gives UTC for a timestamp, because it has a zone or counts from the epoch."""
+    if (common := common_timestamp(text.replace(",", "."))) is not None:
+        return common.tzinfo is not None
     for pattern in (*_PATTERNS, *_OTHER_PATTERNS):
         if found := pattern.fullmatch(text):
             fields = found.groupdict()

@@ -6,7 +6,7 @@ from datetime import datetime, timezone
 import pytest
 
 from streamlog import Streams, connectors
-from streamlog.errors import SerializationError, StreamlogError
+from streamlog.errors import SerializationError, SqlError, StreamlogError
 from tests.connectors.importing import copy
 
 pytestmark = pytest.mark.posix("time.tzset")
@@ -22,18 +22,42 @@ def five_hours_behind(monkeypatch):
 
 
 @pytest.mark.parametrize("pattern", [None, r"(?P<time>\S+) (?P<message>.*)"])
-@pytest.mark.parametrize(("zone", "suffix"), [(None, ""), (None, "-05:00"), (timezone.utc, "")])
+@pytest.mark.parametrize(("zone", "suffix"), [(None, ""), (None, "-05:00"), (timezone.utc, "Z")])
 def test_last_hour_of_a_log(cluster, tmp_path, pattern, zone, suffix):
     (tmp_path / "a.log").write_text(f"{datetime.now(zone):%Y-%m-%dT%H:%M:%S}{suffix} ERROR no reply\n")
     cluster.create_topic("t", partitions=2)
     copy(cluster, connectors.files(tmp_path / "a.log", pattern=pattern))
     rows = cluster.sql("SELECT * FROM t WHERE time > NOW() - INTERVAL 1 HOUR")
-    if not (zone or suffix):
-        assert len(rows) == 0 and "log-times-are-local" in str(rows.warnings)
-        rows = cluster.sql(
-            "SELECT * FROM t WHERE CONVERT_TZ(time, '-05:00', 'UTC') > NOW() - INTERVAL 1 HOUR"
-        )
     assert len(rows) == 1 and not rows.warnings
+    for query in (
+        "SELECT CONVERT_TZ(time, '-05:00', 'UTC') FROM t",
+        "SELECT CONVERT_TZ(logged, 'EST', 'UTC') FROM (SELECT time AS logged FROM t)",
+    ):
+        with pytest.raises(SqlError, match="twice"):
+            cluster.sql(query)
+    [(local,)] = cluster.sql("SELECT CONVERT_TZ(time, 'UTC', '-05:00') FROM t")
+    assert abs(local - datetime.now()).total_seconds() < 600
+
+
+def test_line_that_was_stored_without_a_zone_stays_as_written(cluster):
+    cluster.declare_topic("t", partitions=2).write(b"2026-01-05 10:00:00 ERROR no reply")
+    [row] = cluster.sql("SELECT time, CONVERT_TZ(time, '-05:00', 'UTC') FROM t")
+    assert [time.hour for time in row] == [10, 15]
+
+
+def test_rule_without_a_name_and_the_repeated_hour(cluster, tmp_path, monkeypatch):
+    monkeypatch.setenv("TZ", "AAA5BBB,M3.2.0,M11.1.0")
+    time.tzset()
+    times = "01-05 10:00", "11-01 01:50", "11-01 01:10"
+    (tmp_path / "a.log").write_text("".join(f"2026-{at}:00 INFO up\n" for at in times))
+    cluster.create_topic("t", partitions=2, retention_ms=-1)
+    copy(cluster, connectors.files(tmp_path / "a.log", line_time=True))
+    rows = cluster.sql("SELECT time, FROM_UNIXTIME(rowtime) FROM t ORDER BY rowtime")
+    assert [(logged.hour, logged == recorded) for logged, recorded in rows] == [
+        (15, True),
+        (5, True),
+        (6, True),
+    ]
 
 
 @pytest.mark.parametrize("format", ["AVRO", "PROTOBUF"])

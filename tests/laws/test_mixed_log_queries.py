@@ -3,9 +3,7 @@
 import csv
 import json
 import logging
-import sqlite3
 import time as clock
-from contextlib import closing
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -13,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from streamlog import connectors, pitfalls
+from streamlog.errors import ConnectorError, SqlError
 from tests.laws.logs import LAYOUTS, LINES, READERS, comparable, export, records_of, table_rows, write
 
 FIRST_LOGS = ["access", "python", "json", "json_fields"]
@@ -67,7 +66,7 @@ def test_value_of_json_is_still_an_object(cluster):
 @pytest.mark.parametrize("field", ["message", "msg"])
 def test_contains_finds_keys_in_json_that_is_not_a_log(cluster, field, is_persistent):
     results = [{field: "failed", "error": "timeout"}, {field: "no error found"}]
-    write(cluster, "mixed", records_of("a", lambda n: json.dumps(results[n]), 2))
+    write(cluster, "mixed", records_of("a", lambda n: json.dumps(results[n]), 2, has_files=False))
     assert keys_where(cluster, "CONTAINS(value, 'error')", is_persistent) == ["a-0"]
 
 
@@ -86,10 +85,11 @@ def test_nested_fields_of_a_json_line(cluster, first, is_persistent):
 
 
 @pytest.mark.parametrize("reader", ["pull_query", "persistent_query", "sqlite", "parquet"])
-@pytest.mark.parametrize("first", ["access", "python"])
+@pytest.mark.parametrize("first", ["access", "json_fields"])
 def test_json_line_has_log_columns_under_other_names(cluster, first, reader):
     lines = [
         {"@timestamp": "2026-01-05T10:00:00.000Z", "log.level": "error", "message": "late"},
+        {"@timestamp": "2026-01-05T10:00:00Z", "log": {"level": "error"}, "msg": "late"},
         {"ts": 1767607200, "severity": "ERROR", "message": "late"},
         {"asctime": "2026-01-05 10:00:00,000", "levelname": "ERROR", "message": "late"},
         {"timestamp": "2026-01-05T11:00:00+01:00", "level": "ERROR", "message": "late"},
@@ -125,32 +125,66 @@ def test_sink_fills_log_columns_from_other_names_whichever_text_log_is_first(clu
     export(cluster, "mixed", sink)
     [row] = [row for row in rows() if row["key"] == "b-0"]
     assert str(row["time"]).replace("T", " ").startswith("2026-01-05 10:00:00")
-    if (first, kind) != ("access", "csv"):  # Its header has been written without that column.
-        assert row["message"] == "late"
-    assert all("has no column" in warning for warning in warned.take())
+    assert row["message"] == "late" and not warned.take()
 
 
-@pytest.mark.parametrize("count", [10, 2_400])
 @pytest.mark.parametrize("is_incremental", [False, True])
-def test_advice_for_json_lines_that_were_copied_before_the_first_text_line(
-    cluster, count, is_incremental, warned
-):
-    write(cluster, "mixed", records_of("a", json_with_other_names, count))
+def test_json_lines_have_log_columns_before_the_first_text_line(cluster, is_incremental):
+    write(cluster, "mixed", records_of("a", json_with_other_names, 10))
     if is_incremental:
         export(cluster, "mixed", exported("sqlite")[0])
-        assert "time" not in table_rows("mixed")[0] and not warned.take()
     write(cluster, "mixed", records_of("b", LAYOUTS["python"], 1))
     export(cluster, "mixed", exported("sqlite")[0])
-    is_complete = all(row["time"] and row["message"] for row in table_rows("mixed"))
-    assert is_complete == (count == 10 and not is_incremental)
-    advice = 'COALESCE(time, "timestamp") and COALESCE(message, "msg")'
-    assert [advice in warning for warning in warned.take()] == [True] * (not is_complete)
-    with closing(sqlite3.connect("copy.db")) as database:
-        query = f"SELECT {advice.replace(' and ', ', ')} FROM mixed"
-        assert all(map(all, database.execute(query)))
-    write(cluster, "mixed", records_of("c", json_with_other_names, 1) + records_of("d", LAYOUTS["python"], 1))
-    export(cluster, "mixed", exported("sqlite")[0])
-    assert [row["message"] for row in table_rows("mixed") if row["key"] == "c-0"] == ["late"]
+    assert all(row["time"] and row["message"] and row["value"] for row in table_rows("mixed"))
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "csv"])
+def test_sink_has_the_columns_of_one_late_line(cluster, kind):
+    write_after(cluster, "access", LAYOUTS["nginx_error"](0), "2026-01-05 09:00:00,000 ERROR late")
+    sink, rows = exported(kind)
+    export(cluster, "mixed", sink)
+    [row] = [row for row in rows() if row["key"] == "b-1"]
+    assert (row["message"], row["thread"] or None, row["pid"] or None) == ("late", None, None)
+
+
+def cri(line):
+    return f"2026-01-05T11:00:00.123456789Z stderr F {line}"
+
+
+def docker(line):
+    return json.dumps({"log": f"{line}\n", "stream": "stderr", "time": "2026-01-05T11:00:00.123456789Z"})
+
+
+@pytest.mark.parametrize("reader", ["pull_query", "persistent_query", "sqlite"])
+@pytest.mark.parametrize(
+    ("wrap", "first"), [(cri, "json"), (docker, "sentence"), (docker, "json"), (cri, "access")]
+)
+def test_line_of_a_container_has_the_columns_of_its_text(cluster, wrap, first, reader):
+    lines = [LAYOUTS[first](number) for number in range(6)]
+    lines += [*(LAYOUTS[name](0) for name in ("python", "access", "json")), "ready"]
+    names = ["time", "level", "message", "status"]
+    found = {}
+    for topic, spell in ("bare", str), ("wrapped", wrap):
+        runs = [records_of("a", list(map(spell, lines)).__getitem__, len(lines))]
+        write(cluster, topic, runs[0])
+        if reader == "sqlite":
+            with connectors.Worker(cluster) as worker:
+                worker.sink(topic, exported("sqlite")[0], [topic], parse_logs=True)
+                worker.run(stop_at_end=True)
+            rows = table_rows(topic)
+        else:
+            query = f"SELECT key AS id, value AS line, {', '.join(names)} FROM {topic}"
+            if reader == "persistent_query":
+                cluster.sql(f"CREATE STREAM {topic}_copy AS {query}")
+                query = f"SELECT * FROM {topic}_copy"
+            rows = [{"key": row.id, "value": row.line, **row._asdict()} for row in cluster.sql(query)]
+        found[topic] = {row["key"]: comparable(row, [*names, "value"]) for row in rows}
+    found["bare"]["a-9"] |= {"time": datetime(2026, 1, 5, 11, 0, 0, 123456), "message": "ready"}
+    assert found["wrapped"] == found["bare"]
+    assert result(cluster, "SELECT stream, log FROM wrapped WHERE key = 'a-9'") == (
+        [("stderr", "ready\n")],
+        [],
+    )
 
 
 def log_an_error(cluster):
@@ -168,14 +202,11 @@ def test_record_of_the_log_handler_has_a_time_and_level(cluster, is_first):
     assert result(cluster, query) == ([("ERROR", "pay")], [])
 
 
-def test_advice_for_json_lines_that_differ_in_their_field_names(cluster):
+def test_json_lines_can_differ_in_their_field_names(cluster):
     write_after(cluster, "json")
     log_an_error(cluster)
-    query = "SELECT message FROM mixed WHERE {} = 'ERROR' AND message = 'declined'"
-    rows, [warning] = result(cluster, query.format("level"))
-    advice = 'COALESCE(level, UCASE("log.level"))'
-    assert not rows and advice in warning
-    assert result(cluster, query.format(advice)) == ([("declined",)], [])
+    query = "SELECT message FROM mixed WHERE level = 'ERROR' AND message = 'declined'"
+    assert result(cluster, query) == ([("declined",)], [])
 
 
 ACCESS_AT_10_30 = '10.0.0.1 - - [05/Jan/2026:11:30:00 +0100] "GET / HTTP/1.1" 502 0'
@@ -194,27 +225,17 @@ def json_at(time):
         "SELECT ARG_MAX(key, {0}), MAX({0}) FROM mixed",
     ],
 )
-def test_cast_orders_json_times_with_an_offset(cluster, query):
+@pytest.mark.parametrize("time", ["time", "CAST(time AS TIMESTAMP)"])
+def test_json_times_with_an_offset_are_ordered(cluster, query, time):
     write_after(cluster, json_at("2026-01-05T11:00:00+01:00"), ACCESS_AT_10_30)
-    [row], warnings = result(cluster, query.format("CAST(time AS TIMESTAMP)"))
+    [row], warnings = result(cluster, query.format(time))
     assert (row[0], warnings) == ("b-0", [])
 
 
-@pytest.mark.parametrize(
-    "time", ["2026-01-05T10:00:00Z", "2026-01-05T10:00:00+00:00", "2026-01-04T11:00:00+01:00"]
-)
-def test_json_times_that_sort_correctly_get_no_warning(cluster, time):
-    write_after(cluster, json_at(time), ACCESS_AT_10_30)
-    assert result(cluster, "SELECT key FROM mixed ORDER BY time DESC LIMIT 1") == ([("b-0",)], [])
-
-
-@pytest.mark.parametrize("time", ["2026-01-05T10:00:00Z", "2026-01-05T11:00:00+01:00"])
-def test_advice_of_a_sink_for_json_times_with_an_offset(cluster, time, warned):
-    write_after(cluster, json_at(time), ACCESS_AT_10_30)
-    export(cluster, "mixed", connectors.sql("sqlite:///copy.db", key="key", auto_evolve=True))
-    assert ["datetime(time)" in warning for warning in warned.take()] == [True] * ("+" in time)
-    with closing(sqlite3.connect("copy.db")) as database:
-        assert database.execute("SELECT key FROM mixed ORDER BY datetime(time) DESC").fetchone() == ("b-0",)
+def test_sink_orders_json_times_with_an_offset(cluster):
+    write_after(cluster, json_at("2026-01-05T11:00:00+01:00"), ACCESS_AT_10_30)
+    export(cluster, "mixed", exported("sqlite")[0])
+    assert max(table_rows("mixed"), key=lambda row: row["time"])["key"] == "b-0"
 
 
 @pytest.mark.parametrize(
@@ -227,14 +248,10 @@ def test_advice_of_a_sink_for_json_times_with_an_offset(cluster, time, warned):
         ("json", "access", "path"),
     ],
 )
-def test_star_warns_only_if_it_returns_a_line_without_its_columns(cluster, first, second, omitted):
-    write_after(cluster, first, LAYOUTS[second](0).replace("09:00:00", "07:00:00"))
-    _, [warning] = result(cluster, "SELECT * FROM mixed WHERE key = 'b-0'")
-    assert omitted in warning and "select value" in warning
-    [row], warnings = result(cluster, f"SELECT {omitted}, value FROM mixed WHERE key = 'b-0'")
-    assert None not in row and not warnings
-    for query in "SELECT * FROM mixed WHERE key <> 'b-0'", "SELECT * FROM mixed ORDER BY key LIMIT 5":
-        assert result(cluster, query)[1] == []
+def test_star_has_the_columns_of_a_late_line(cluster, first, second, omitted):
+    write_after(cluster, first, LAYOUTS[second](0))
+    [row] = cluster.sql("SELECT * FROM mixed WHERE key = 'b-0'")
+    assert getattr(row, omitted) is not None
 
 
 def test_nested_field_with_a_dot(cluster):
@@ -250,7 +267,7 @@ def test_text_lines_among_the_records_of_a_pattern_get_no_warning(cluster):
 def import_files(cluster, paths, **options):
     cluster.declare_topic("mixed", partitions=2, retention_ms=-1)
     with connectors.Worker(cluster) as worker:
-        worker.source(paths, connectors.files(paths, complete=True, **options), "mixed")
+        worker.source(paths.strip("*."), connectors.files(paths, complete=True, **options), "mixed")
         worker.run(stop_at_end=True)
 
 
@@ -264,20 +281,39 @@ def one_hour_ahead(monkeypatch):
 
 
 @pytest.mark.posix("time.tzset")
-def test_advice_for_local_times_among_times_with_a_zone(cluster, tmp_path, one_hour_ahead):
+@pytest.mark.parametrize("reader", ["pull_query", "persistent_query", "sqlite"])
+def test_local_times_are_in_utc_like_times_with_a_zone(cluster, tmp_path, one_hour_ahead, reader):
     (tmp_path / "app.log").write_text(LAYOUTS["python"](0) + "\n")
     (tmp_path / "web.log").write_text(LAYOUTS["access"](0) + "\n")
-    for name in "app.log", "web.log":
-        import_files(cluster, name, line_time=True)
-    query = "SELECT DATE_TRUNC('hour', {}), COUNT(*) FROM mixed {} GROUP BY 1"
-    for time in "time", "CONVERT_TZ(time, '+01:00', 'UTC')":
-        _, [warning] = result(cluster, query.format(time, ""))
-        assert "log-times-are-local" in warning and "FROM_UNIXTIME(rowtime)" in warning
-    by_file = "CASE WHEN headers['file'] LIKE '%app.log' THEN CONVERT_TZ(time, '+01:00', 'UTC') ELSE time END"
-    hour = datetime(2026, 1, 5, 8)
-    for time in "FROM_UNIXTIME(rowtime)", by_file:
-        assert result(cluster, query.format(time, "")) == ([(hour, 2)], [])
-    assert result(cluster, query.format("time", "WHERE status = 200")) == ([(hour, 1)], [])
+    (tmp_path / "pay.log").write_text(json_at("2026-01-05 09:00:00")(0) + "\n")
+    (tmp_path / "pod.log").write_text(cri("2026-01-05 08:00:00 INFO up") + "\n")
+    import_files(cluster, "*.log")
+    query = "SELECT time FROM mixed"
+    if reader == "persistent_query":
+        cluster.sql(f"CREATE STREAM copy AS {query}")
+        query = "SELECT time FROM copy"
+    rows = [row._asdict() for row in cluster.sql(query)]
+    if reader == "sqlite":
+        export(cluster, "mixed", connectors.sql("sqlite:///copy.db"))
+        rows = table_rows("mixed")
+    assert [comparable(row, ["time"]) for row in rows] == [{"time": datetime(2026, 1, 5, 8)}] * 4
+
+
+@pytest.mark.parametrize("line", ["05/01/2026 09:00:00 [INFO] up", json_at("05/01/2026 09:00:00")(0)])
+def test_advice_for_an_unclear_date_order(cluster, tmp_path, line, warned):
+    (tmp_path / "a.log").write_text(line + "\n")
+    import_files(cluster, "a.log")
+    assert result(cluster, "SELECT level FROM mixed") == ([("INFO",)], [])
+    with pytest.raises(SqlError, match="--date-order"):
+        cluster.sql("SELECT time FROM mixed")
+    with pytest.raises(ConnectorError, match="--date-order"):
+        export(cluster, "mixed", connectors.sql("sqlite:///copy.db"))
+    warned.take()
+    cluster.declare_topic("dated", partitions=2)
+    with connectors.Worker(cluster) as worker:
+        worker.source("dated", connectors.files("a.log", date_order="dmy"), "dated")
+        worker.run(stop_at_end=True)
+    assert result(cluster, "SELECT time FROM dated") == ([(datetime(2026, 1, 5, 9),)], [])
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -288,7 +324,7 @@ def test_advice_for_entries_that_first_line_joins(cluster, tmp_path, layout, cou
         (tmp_path / name).write_text("\n".join(lines) + "\n")
     import_files(cluster, "a.log", first_line=r"^\d{4}-")
     [warning] = warned.take()
-    assert "without --first-line" in warning
+    assert "without that option" in warning
     import_files(cluster, "b.log")
     assert result(cluster, "SELECT COUNT(*) FROM mixed WHERE headers['file'] = 'b.log'") == (
         [(len(lines),)],
@@ -296,28 +332,12 @@ def test_advice_for_entries_that_first_line_joins(cluster, tmp_path, layout, cou
     )
 
 
-@pytest.mark.parametrize(
-    ("first", "condition", "advice", "corrected"),
-    [
-        ("json", "value LIKE '%user%'", "CAST(value AS STRING)", "CAST(value AS STRING) LIKE '%user%'"),
-        (
-            "access",
-            "user->id = 3",
-            "EXTRACTJSONFIELD(user",
-            "CASE WHEN user LIKE '{%' THEN EXTRACTJSONFIELD(user, '$.id') END = '3'",
-        ),
-    ],
-)
-def test_advice_for_a_persistent_query_that_may_store_rows(
-    cluster, first, condition, advice, corrected, warned
-):
+@pytest.mark.parametrize("first", ["access", "json", lambda n: '{"order": 1}'])
+@pytest.mark.parametrize("condition", ["value LIKE '%user%'", "user->id = 3"])
+def test_persistent_query_that_may_store_rows_reads_json_lines(cluster, first, condition):
     write_after(cluster, first, '{"user": {"id": 3}}')
-    query = "CREATE STREAM {} AS SELECT line FROM (SELECT key AS line FROM mixed WHERE {})"
-    cluster.sql(query.format("found", corrected))
-    assert result(cluster, "SELECT line FROM found") == ([("b-0",)], []) and not warned.take()
-    cluster.sql(query.format("missed", condition))
-    cluster.sql("SELECT line FROM missed")
-    assert {advice in warning for warning in warned.take()} == {True}
+    cluster.sql(f"CREATE STREAM found AS SELECT line FROM (SELECT key AS line FROM mixed WHERE {condition})")
+    assert result(cluster, "SELECT line FROM found") == ([("b-0",)], [])
 
 
 def test_hidden_columns_are_not_in_the_text_that_identifies_stored_state(cluster):

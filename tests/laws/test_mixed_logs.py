@@ -79,16 +79,13 @@ def test_line_has_the_columns_that_it_has_alone(cluster, first, second, mix, rea
 
 
 @cells(first=LAYOUTS, second=LAYOUTS, where=lambda first, second, **_: first != second)
-def test_star_has_the_columns_of_the_first_records(cluster, first, second, warned):
+def test_star_begins_with_the_columns_of_the_first_records(cluster, first, second, warned):
     write(cluster, "mixed", records_of("a", first, 2_400))
     before = cluster.sql("SELECT * FROM mixed").columns
     write(cluster, "mixed", records_of("b", second, LINES))
     rows = cluster.sql("SELECT * FROM mixed")
-    assert all("omits those of other layouts" in str(warning) for warning in rows.warnings)
     after = rows.columns
-    both_are_json = first(0).startswith("{") and second(0).startswith("{")
-    assert list(after)[: len(before) if both_are_json else None] == list(before)
-    assert all("omits those of other layouts" in warning for warning in warned.take())
+    assert list(after)[: len(before)] == list(before) and not warned.take()
 
 
 @cells(
@@ -104,13 +101,6 @@ def test_sink_fills_its_columns_after_the_first_records_expire(cluster, first, s
     before = copied()
     delete_records(cluster, "mixed")
     write(cluster, "mixed", records_of("b", second, 3 * LINES) + records_of("c", first, LINES))
-    if sink is not TABLE_SINKS["evolving"] and any(
-        layout is LAYOUTS[name] for layout in (first, second) for name in ("json", "json_fields")
-    ):
-        with pytest.raises(ConnectorError, match="has no column"):  # no column has the whole of a JSON line
-            export(cluster, "mixed", sink())
-        warned.take()
-        return
     export(cluster, "mixed", sink())
     after = copied()
     columns = before["a-0"].keys()
@@ -164,25 +154,27 @@ def test_json_line_keeps_its_bytes_and_its_own_file(cluster):
     [
         (LAYOUTS["access"], '{"status": "502"}', "status", 502),
         (LAYOUTS["access"], '{"Status": 502.0}', "status", 502),
-        (LAYOUTS["access"], '{"status": "failed"}', "status", None),
-        (LAYOUTS["access"], '{"status": 2.5}', "status", None),
+        (LAYOUTS["access"], '{"status": "failed"}', "status", "failed"),
+        (LAYOUTS["access"], '{"status": 2.5}', "status", "2.5"),
         (LAYOUTS["python"], '{"level": 30}', "level", "30"),
         (LAYOUTS["python"], '{"message": {"a": [1]}}', "message", '{"a":[1]}'),
         (LAYOUTS["python"], '{"time": "2026-01-05T12:00:00+02:00"}', "time", datetime(2026, 1, 5, 10)),
         (LAYOUTS["python"], '{"time": 1767607200000}', "time", datetime(2026, 1, 5, 10)),
         (LAYOUTS["python"], '{"time": "noon"}', "time", None),
         (lambda n: '{"level": "INFO", "status": "done"}', LAYOUTS["access"](0), "status", "200"),
-        (lambda n: '{"level": 30}', LAYOUTS["python"](0), "level", None),
-        (lambda n: '{"level": "INFO", "time": 12}', LAYOUTS["python"](0), "time", None),
+        (lambda n: '{"level": 30}', LAYOUTS["python"](0), "level", "ERROR"),
+        (lambda n: '{"level": "INFO", "time": 12}', LAYOUTS["python"](0), "time", datetime(2026, 1, 5, 9)),
+        (lambda n: '{"level": "INFO", "msg": "up", "ms": 12}', '{"ms": "slow"}', "ms", "slow"),
     ],
 )
-def test_column_keeps_its_type(cluster, reader, first, line, name, expected, warned):
+def test_column_has_one_type(cluster, reader, first, line, name, expected, warned):
     runs = [records_of("a", first, LINES), records_of("b", lambda n: line, 1)]
     rows = {row["key"]: row for row in READERS[reader](cluster, "mixed", runs, [name])}
     own, other = (comparable(rows[key], [name])[name] for key in ("a-0", "b-0"))
-    assert other == expected
-    assert expected is None or type(own) is type(other)
-    assert [name in warning for warning in warned.take()] == [True] * (expected is None)
+    assert str(other) == str(expected)
+    if reader == "pull_query":  # A sink has its own rules for widening a column that it has already filled.
+        assert other == expected and (None in (own, other) or type(own) is type(other))
+    assert all("column-became-text" in warning for warning in warned.take())
 
 
 def test_stored_query_keeps_rare_columns_and_its_date_order(cluster):
@@ -211,9 +203,8 @@ def test_stored_query_keeps_rare_columns_and_its_date_order(cluster):
 def test_date_order_is_not_borrowed_from_another_layout(cluster):
     write(cluster, "mixed", records_of("a", LAYOUTS["day_first"], LINES))
     write(cluster, "mixed", records_of("b", LAYOUTS["month_first"], 1))
-    rows = cluster.sql("SELECT time FROM mixed WHERE key = 'b-0'")
-    assert [row.time for row in rows] == [None]
-    assert ["--date-order" in str(warning) for warning in rows.warnings] == [True]
+    with pytest.raises(SqlError, match="--date-order"):
+        cluster.sql("SELECT time FROM mixed")
 
 
 def test_files_of_one_layout_share_a_date_order_unless_they_have_their_own(cluster):
@@ -232,12 +223,12 @@ def test_column_that_no_line_has_is_unknown(cluster):
         cluster.sql("SELECT status FROM mixed")
 
 
-def test_corrupt_json_among_lines_is_reported(cluster):
+def test_corrupt_json_is_a_line_without_columns(cluster):
     lines = [*map(LAYOUTS["json"], range(4)), LAYOUTS["python"](0), '{"level": "ERR']
     write(cluster, "mixed", records_of("a", lines.__getitem__, len(lines)))
     rows = cluster.sql("SELECT level, value FROM mixed")
     assert ("ERROR", lines[4]) in map(tuple, rows)
-    assert [warning.count for warning in rows.warnings] == [1, 1]
+    assert (None, lines[5]) in map(tuple, rows)
 
 
 def test_line_after_a_sample_of_json_takes_its_year_from_its_record(cluster):

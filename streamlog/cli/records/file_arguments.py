@@ -43,7 +43,7 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--date-order",
         choices=("dmy", "mdy", "ymd"),
-        help="CSV: the order of day, month and year in dates such as 01/02/2024 (default: detect)",
+        help="CSV and logs: the order of day, month and year in dates such as 01/02/2024 (default: detect)",
     )
     parser.add_argument(
         "--types",

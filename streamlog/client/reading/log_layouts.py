@@ -19,11 +19,12 @@ from __future__ import annotations
 import re
 import string
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from streamlog.files.container_logs import unwrapped
 from streamlog.files.generic_logs import (
     SENTENCE,
     Fields,
@@ -44,7 +45,7 @@ from streamlog.files.log_lines import (
     line_of,
 )
 from streamlog.files.log_times import date_orders, numeric_date
-from streamlog.record import Headers, TopicPartition
+from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -101,14 +102,6 @@ def _time_form(classes: bytes) -> bytes:
     return re.sub(rb"(?<=:n)[.,][ny]+", b"", form).replace(
         b"+", b"-"
     )  # Some loggers omit a fraction of zero.
-
-
-def files_of(headers: Sequence[Headers] | None, count: int) -> list[File]:
-    """Return the file of each of `count` records."""
-    files: list[File] = []
-    for common, run in groupby(headers or ()):
-        files += [dict(common).get("file")] * len(list(run))
-    return files or [None] * count
 
 
 class _Evidence:
@@ -182,7 +175,7 @@ class _Survey:
             return False
         self._has_reached_end = False
         for batch in read(dict(self._positions)):
-            values = batch.values or []
+            values = unwrapped(batch.values or [])
             start = 0
             for headers, run in groupby(batch.headers or [()] * len(batch)):
                 end = start + len(list(run))

@@ -1,4 +1,4 @@
-"""Parse each log line of a topic by its own layout, for SQL and for sinks.
+"""Parse each text line of a topic by its own layout, for `log_records.py`.
 
 A line without a header, such as part of a stack trace, is NULL in every column. Without a known order, the named
 formats read `17/06/09` year first, as Spark writes it. In any other line, an ambiguous date is NULL and is reported.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Sequence
 from datetime import date, datetime, timedelta
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -19,14 +19,14 @@ from streamlog.client.reading.log_layouts import (
     Layout,
     Rules,
     TopicLayouts,
-    files_of,
     is_header_without_time,
     layout_of,
     may_be_sentence,
 )
 from streamlog.files.generic_logs import SENTENCE, Fields, level_at, level_indexes
 from streamlog.files.log_lines import FORMAT, FORMATS, KINDS, header_of, is_continuation, line_of
-from streamlog.files.log_times import needs_order, parse_timestamp
+from streamlog.files.log_times import ORDERS, has_zone, needs_order, parse_timestamp
+from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, header_values, local_to_utc
 from streamlog.values.inference import INTEGERS
 
 if TYPE_CHECKING:
@@ -74,11 +74,6 @@ class ParsedLines:
         for at in self._others:
             self._rows[at] = self._fields(at)
 
-    @property
-    def unparsed(self) -> list[int]:
-        """The indexes of the lines that have no header."""
-        return [at for at in self._others if self._rows[at] is None]
-
     def columns_in(self, at: int) -> Collection[str]:
         """Return the columns that the layout of one line has."""
         row = self._rows[at]
@@ -95,11 +90,11 @@ class ParsedLines:
             at
             for name in names
             for at in self._others
-            if rows[at] and rows[at].get(name) and not (name == "level" and self.has_occasional_level(at))
+            if rows[at] and rows[at].get(name) and not (name == "level" and self._has_occasional_level(at))
         }
         return sorted(found)
 
-    def has_occasional_level(self, at: int) -> bool:
+    def _has_occasional_level(self, at: int) -> bool:
         """Return whether a line has a level although its format, syslog, has none in most lines."""
         row = self._rows[at]
         if not isinstance(row, dict) or row.get(FORMAT) != "syslog" or not row["level"]:
@@ -129,15 +124,28 @@ class ParsedLines:
         times = self._times(strings)
         if None in times:
             ambiguous = [
-                at for at, text in enumerate(strings) if text and not times[at] and needs_order(text)
+                at
+                for at, text in enumerate(strings)
+                if text and not times[at] and not self._orders[at] and is_ambiguous(text)
             ]
             if ambiguous:
                 report_ambiguous(ambiguous, strings)
+        if any(zones := header_values(self._part.headers, ZONE_HEADER, len(times))):
+            is_zoned = cache(has_zone)
+            lines = zip(times, strings, zones, self._part.timestamps or [0] * len(times), strict=True)
+            return [
+                local_to_utc(time, zone, time_ms) if time and zone and not is_zoned(text) else time
+                for time, text, zone, time_ms in lines
+            ]
         return times
 
     @cached_property
+    def _orders(self) -> list[bytes | None]:
+        return header_values(self._part.headers, ORDER_HEADER, len(self.lines))
+
+    @cached_property
     def _files(self) -> list[File]:
-        return files_of(self._part.headers, len(self.lines))
+        return header_values(self._part.headers, "file", len(self.lines))
 
     def _rules(self, at: int, fields: Fields) -> Rules:
         key = layout_of(self.lines[at], fields), self._files[at]
@@ -187,7 +195,7 @@ class ParsedLines:
                 # Equal times can be in different layouts, unless both lines have the topic's format.
                 row = self._rows[at]
                 layout = layout_of(self.lines[at], row) if type(row) is dict else None
-                key = text, self._files[at], layout
+                key = text, self._files[at], layout, self._orders[at]
                 if key not in known:
                     known[key] = parse_timestamp(*self._with_order(at, text), today)
                 times.append(known[key])
@@ -198,6 +206,8 @@ class ParsedLines:
 
     def _with_order(self, at: int, text: str) -> tuple[str, str]:
         """Return a time whose date is all digits, completed if it has a default century, and its order."""
+        if stated := self._orders[at]:
+            return text, stated.decode()
         row = self._rows[at]
         fields = row if type(row) is dict else {"time": text, FORMAT: self._common}
         rules = self._rules(at, fields)
@@ -224,13 +234,17 @@ def day_of(time_ms: int) -> date:
     return date(1970, 1, 1) + timedelta(days=min(max(time_ms // _DAY_MS, 0), _DAYS_MAX))
 
 
-def converted(value: Any, kind: str, time_ms: int) -> Any:
+def is_ambiguous(time: str) -> bool:
+    """Return whether a time that could not be parsed only lacks the order of day, month and year."""
+    return needs_order(time) and any(parse_timestamp(time, order, date.min) for order in ORDERS)
+
+
+def converted(value: Any, kind: str) -> Any:
     """Convert a value for a column that has its kind from another layout.
 
     Args:
         value: A JSON value or a column of a log line, other than None.
         kind: One of the kinds of `values.inference`.
-        time_ms: The record's timestamp.
 
     Returns:
         The converted value, or None if the column cannot hold it without loss.
@@ -239,11 +253,6 @@ def converted(value: Any, kind: str, time_ms: int) -> Any:
         if isinstance(value, datetime):
             return value.isoformat()
         return value if isinstance(value, str) else msgspec.json.encode(value).decode()
-    if kind == "timestamp":
-        if isinstance(value, datetime):
-            return value
-        is_scalar = isinstance(value, str | int | float)
-        return parse_timestamp(str(value), "", day_of(time_ms)) if is_scalar else None
     if isinstance(value, str) and _INTEGER.fullmatch(value):
         value = int(value)
     if kind == "integer" and type(value) is float and value.is_integer():

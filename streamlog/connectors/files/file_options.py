@@ -76,8 +76,8 @@ def files(
         columns: The column names, for a CSV file without a header row or to replace its names.
         delimiter: The CSV field delimiter. By default a comma, semicolon, tab or `|` is detected.
         decimal: The decimal mark of numbers in CSV files, `"."` or `","`. Detected by default.
-        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for dates such as 01/02/2024 in CSV files or with
-            `line_time`. Detected by default.
+        date_order: `"dmy"`, `"mdy"` or `"ymd"`, for dates such as 01/02/2024 in CSV files and logs.
+            Detected by default.
         types: The types of CSV columns, such as `{"zip": "string", "price": "decimal"}`. The name `"*"`
             matches all other columns. By default the types are inferred. In Parquet files, it only
             confirms that a column is new.
@@ -117,7 +117,7 @@ def files(
     cells_format = "csv" if groups else format
     csv = csv_options(cells_format, **layout, encoding=encoding, decimal=decimal, null_values=null_values)
     csv = csv._replace(types=csv_options("csv" if format == "parquet" else cells_format, types=types).types)
-    dates = csv_options("csv" if line_time else cells_format, date_order=date_order)
+    dates = csv_options("csv" if line_time or format is None else format, date_order=date_order)
     _check_line_time(line_time, replace, format)
     _reject_spreadsheets(names, format)
     start = None if first_line is None else _compile_first_line(first_line)

@@ -161,6 +161,7 @@ class _WholeFiles:
     def __init__(self, format: OutputFormat, keyed_by_fields: set[str]) -> None:
         self.suffix = f".{format.name}{format.compression}"
         self.reads = _reads(format)
+        self.has_header = format.name in _SEPARATORS
         self._format = format
         self._keyed_by_fields = keyed_by_fields
 
@@ -181,6 +182,7 @@ class FileSink(Sink):
         self, path: str, named: OutputFormat, plain: str, has_named_format: bool, append: bool
     ) -> None:
         self.reads = _reads(named)
+        self.has_header = named.name in _SEPARATORS
         self._output = OutputFile(path, "" if (plain, "") == named[:2] else plain)
         self.appends = self._output.keeps_history = append
         self.row_counts = self._output.row_counts

@@ -86,6 +86,7 @@ from streamlog.files.container_logs import may_be_container_log
 from streamlog.files.csv_inference import AmbiguousDates, Column
 from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_reader import had_other_options
+from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, local_zone
 from streamlog.record import Headers, Record
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
@@ -527,7 +528,7 @@ class FileSource(Source):
             self._reports.clear_file(path)
             self._done[path] = file
             return
-        headers = (("file", os.fsencode(given_path)), *options.record_headers)
+        headers = (("file", os.fsencode(given_path)), *self._time_headers(file), *options.record_headers)
         is_new = not log.last_mark.position
         try:
             if options.format == "parquet":
@@ -540,6 +541,20 @@ class FileSource(Source):
         finally:
             if is_new and self._earlier_files is not None:
                 self._earlier_files.add(number)
+
+    def _time_headers(self, file: ListedFile) -> Headers:
+        """Return the headers that complete the times of a log. A container does not have the zone of its host."""
+        options = self._options
+        path = self._links.get(file.path, file.path)
+        is_data = options.holds_data(path) and not (options.line_time or options.csv.date_order)
+        if options.holds_table(path) or is_data:
+            return ()
+        zone = local_zone()
+        stated = {
+            ZONE_HEADER: None if zone is None or may_be_container_log(head_of(file)) else zone,
+            ORDER_HEADER: options.csv.date_order,
+        }
+        return tuple((name, value.encode()) for name, value in stated.items() if value)
 
     def _earlier(self) -> EarlierFiles:
         others = self.earlier_reads.logs_of_others if self.earlier_reads else []

@@ -4,7 +4,7 @@
     2026-01-05T12:00:01+02:00 ann took 12 ms      {"time":"2026-01-05 10:00:01","user":"ann","ms":"12"}
 
 As for CSV, the values are strings and their inferred types are in a record header. A group named `time` is
-rewritten in ISO format if it is a timestamp. A line that does not match is copied unchanged.
+rewritten in ISO format and in UTC if it is a timestamp. A line that does not match is copied unchanged.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from streamlog.files.container_logs import unwrapped
 from streamlog.files.continued_inference import inference_for
 from streamlog.files.csv_inference import Column
 from streamlog.files.csv_options import CsvOptions
-from streamlog.files.log_times import needs_order, parse_timestamp
+from streamlog.files.log_times import has_zone, needs_order, parse_timestamp
+from streamlog.files.log_zones import ZONE_HEADER, local_to_utc
 from streamlog.record import Headers, Record
 
 _PCRE_GROUP: Final = re.compile(r"(?<!\\)\(\?<(?=\w+>)")
@@ -106,17 +107,18 @@ class PatternRecords:
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
         records, size = self._split(content, headers, takes_line, takes_record)
-        rows = {
-            index: row for index, record in enumerate(records) if (row := self._parse(record.value or b""))
-        }
+        zone = dict(headers).get(ZONE_HEADER)
+        rows = {index: row for index, record in enumerate(records) if (row := self._parse(record, zone))}
         if rows:
             for (index, row), types in zip(rows.items(), self._types(list(rows.values())), strict=True):
                 typed = (*headers, (HEADER, types)) if types else headers
+                if zone and needs_order(row.get("time") or ""):  # it is still a local time
+                    typed = tuple(header for header in typed if header[0] != ZONE_HEADER)
                 records[index] = replace(records[index], value=msgspec.json.encode(row), headers=typed)
         return records, size
 
-    def _parse(self, value: bytes) -> dict[str, str | None] | None:
-        found, line, rest = _search(self._pattern, value)
+    def _parse(self, record: Record, zone: bytes | None) -> dict[str, str | None] | None:
+        found, line, rest = _search(self._pattern, record.value or b"")
         if found is None:
             if (line or rest) and self._note is not None:
                 message = (
@@ -131,7 +133,14 @@ class PatternRecords:
         if rest:
             row["message"] = "\n".join(filter(None, (row.get("message"), rest)))
         time = row.get("time")
-        if time and not needs_order(time) and (timestamp := parse_timestamp(time, "", self._today)):
+        order = (zone and self._options.date_order) or ""
+        if (
+            time
+            and (order or not needs_order(time))
+            and (timestamp := parse_timestamp(time, order, self._today))
+        ):
+            if zone and not has_zone(time):
+                timestamp = local_to_utc(timestamp, zone, record.timestamp)
             row["time"] = timestamp.isoformat(" ")
         return row
 

@@ -75,6 +75,8 @@ class Sink:
     """Whether a topic has several partitions, so that a key may be in more than one. The connector sets this."""
     creates_tables = False
     """Whether the sink implements `create_table`."""
+    has_header = False
+    """Whether the first records fix the columns of a new target, as in a CSV file."""
     omits_unknown_fields = False
     """Whether records are parsed log lines, which need fewer columns. See `missing_columns.py`."""
     records_max = 2_000

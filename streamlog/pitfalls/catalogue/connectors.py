@@ -16,11 +16,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Once the cause is removed, the file is read from where it has stopped.",
     ),
     Pitfall(
-        "log-not-parsed",
-        "A log line's layout or date order is unknown, or its values do not fit the columns of a sink or query.",
-        "Load the files with `--pattern`, and with `--date-order` if the dates need it.",
-    ),
-    Pitfall(
         "log-lines-lost",
         "A log file was deleted or replaced, and the file source found no rotated file with its last lines.",
         "Rotate logs by renaming them, and keep rotated files until the source has read them. For files that are "
@@ -38,10 +33,5 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A dead letter was not resent, because its key has a later record, its original was aborted or is gone, "
         "or its queue no longer reads its topic.",
         "Send the record yourself if it is still needed.",
-    ),
-    Pitfall(
-        "log-times-are-local",
-        "A query mixes log times that have no zone with times in UTC, such as `NOW()` or those of another log.",
-        "Name the log's zone, as in `CONVERT_TZ(time, 'America/New_York', 'UTC')`.",
     ),
 )

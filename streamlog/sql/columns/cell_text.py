@@ -7,7 +7,7 @@
 A column that is used directly as a string is replaced with a hidden column that holds the unparsed cells.
 Where that is impossible, such as outside a subquery, `coercion` formats the parsed value instead.
 
-Likewise, LIKE and the string functions get the text of a JSON line when they are applied to `value`. In a text log,
+Likewise, LIKE and the string functions get the text of a JSON line when they are applied to `value`. In a log,
 `user->id` gets the object of a JSON line, although the column `user` is a string.
 """
 
@@ -18,7 +18,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from streamlog import pitfalls
 from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
@@ -146,9 +145,7 @@ class _Rewriter:
         """Rewrite an operand that is used as a string. With `takes_lines`, it can also be an entire JSON line."""
         if column := self._column(node):
             topic, name, _ = column
-            if topic.has_text(name) or (
-                takes_lines and topic.is_json_line(name) and self._may_read(topic, name)
-            ):
+            if topic.has_text(name) or (takes_lines and topic.is_json_line(name) and self._may_read(topic)):
                 return replace(node, name=topic.text_column(name))
         return self.rewrite(node)
 
@@ -156,26 +153,13 @@ class _Rewriter:
         """Rewrite an operand whose field or element is read."""
         if column := self._column(node):
             topic, name, _ = column
-            if topic.flattens_json(name) and self._may_read(topic, name):
+            if topic.flattens_json(name) and self._may_read(topic):
                 return replace(node, name=topic.json_column(name))
         return self.rewrite(node)
 
-    def _may_read(self, topic: TopicSource, name: str) -> bool:
-        """Return whether a hidden column can be added for JSON lines, and warn if not.
-
-        It would change the layout of stored rows, which must stay the same for the queries that already run.
-        """
-        if self._stores_rows:
-            if topic.is_json_line(name):
-                problem, call = "is an object and not text", f"CAST({name} AS STRING)"
-            else:
-                problem, call = (
-                    "is text and has no fields",
-                    f"CASE WHEN {name} LIKE '{{%' THEN EXTRACTJSONFIELD({name}, '$.field') END",
-                )
-            message = f"in this persistent query, {name} of a JSON line {problem}"
-            pitfalls.warn("log-not-parsed", f"topic {topic.name!r}", message, count=0, remedy=f"Write {call}")
-        return not self._stores_rows
+    def _may_read(self, topic: TopicSource) -> bool:
+        """Return whether a hidden column can be added for JSON lines. A running query keeps the layout of its rows."""
+        return not self._stores_rows or topic.may_store_lines
 
     def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
         """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A' or '007'."""

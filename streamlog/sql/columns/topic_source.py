@@ -43,19 +43,20 @@ from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
+from streamlog.files.container_logs import unwrapped
 from streamlog.files.json_logs import LOG_FIELDS
 from streamlog.files.source_tables import AddedColumns, SourceColumn, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
 from streamlog.sql.columns.cached_scan import Inspection, snapshot_of
+from streamlog.sql.columns.shifted_times import check_not_converted
 from streamlog.sql.columns.table_cache import Snapshot
 from streamlog.sql.conversions import CHANGED, TRY_CAST, is_strict, reject, report_nulls
 from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, check_unit, check_zone, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
-from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.formats.log_values import JsonLogValues, LineValues, json_lines, nested_json
 from streamlog.sql.formats.record_batches import (
     captured_rows,
@@ -145,6 +146,7 @@ class TopicSource:
         value_version: int | None = None,
         reading: Reading | None = None,
         rare_columns: Mapping[str, SqlType] | None = None,
+        line_use: object = None,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -161,20 +163,21 @@ class TopicSource:
             cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
             reading: The topic's description, if it has one and no declared schema.
             rare_columns: The `rare_columns` that the query had when it was created.
+            line_use: The `line_use` that the query had when it was created.
         """
         self.reading = reading
         self.declaration: object = None
         """The catalogue's declaration from which `layout` was made."""
         self._example: Columns | None = None
         """The first record of the sample."""
-        self.check_times: Callable[[Columns], None] | None = None
-        """A check of the event times in each batch that is decoded."""
+        self.shifts_time = False
+        """Whether the query converts `time` from a local zone."""
+        self.may_store_lines = not is_stored or line_use is not None
+        """Whether the rows that a query keeps in its state may have the hidden columns of JSON lines."""
         self.zoned_time: tuple[EventTime, str] | None = None
         """The column that feeds windows with a time zone, and that zone."""
         self.check_keys: Callable[[list[bytes | None]], None] | None = None
         """A check of the keys in each batch of a persistent or push query."""
-        self.log_checks: LogChecks | None = None
-        """The checks of a pull query, if the records can be log lines."""
         self.output_types: OutputTypes | None = None
         """The types that an application writes to the topic, as far as the query uses them."""
         self._entire_values: ValueDecoder | None = None
@@ -215,7 +218,11 @@ class TopicSource:
         read_lines = None
         if cluster is not None and (reading is None or not reading.has_structured_values):
             read_lines = partial(read_committed, cluster, topic, fields=("value", "headers"))
-        self._inference = Inference(self._topic_types, remembered, is_stored, reading is not None, read_lines)
+        self._inference = Inference(
+            self._topic_types, remembered, is_stored, reading is not None, read_lines, line_use == "log"
+        )
+        self.log_reader = self._inference.log_reader
+        self.log_reader.with_metadata = self._with_metadata
         self._inference.rare_columns = dict(rare_columns or {})
         self._source_tables = [] if cluster is None else source_tables_of(cluster, topic)
         self._added_columns = AddedColumns(self._source_tables)
@@ -249,10 +256,6 @@ class TopicSource:
             layout.values.topic_types = self._topic_types
             for name in self._in_values:
                 self._spellings.setdefault(name.lower(), []).append(name)
-        if isinstance(layout.values, JsonLogValues):
-            layout.values.with_metadata = self._with_metadata
-        if isinstance(layout.values, JsonLogValues | LineValues):
-            layout.values.checks = self.log_checks
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         hidden = filter(self._is_hidden, layout.values.columns)
         self._renamed = {
@@ -286,8 +289,19 @@ class TopicSource:
 
     def is_json_line(self, column: str) -> bool:
         """Return whether a column is the entire value of JSON objects, whose text `text_column` can provide."""
-        is_json = bool(self.inferred_fields) and self._entire_values is None
+        is_json = bool(self.inferred_fields) and self._entire_values is None and not self.is_log
         return is_json and self._pseudo.get(column) == UNKNOWN and _RECORD_FIELDS[column] == "value"
+
+    @property
+    def is_log(self) -> bool:
+        """Whether the records are read as log lines, so that `value` is their text."""
+        values = self._layout.values
+        return isinstance(values, LineValues) or (isinstance(values, JsonLogValues) and values.is_log)
+
+    @property
+    def line_use(self) -> str | None:
+        """The way in which a query reads JSON lines, if it must be stored: as a "log", or as "text" in places."""
+        return "log" if self.is_log else "text" if None in self._text_columns.values() else None
 
     @property
     def has_log_fields(self) -> bool:
@@ -302,8 +316,8 @@ class TopicSource:
         return name
 
     def flattens_json(self, column: str) -> bool:
-        """Return whether a column of a text log has the objects and arrays of JSON lines as strings."""
-        if not isinstance(self._layout.values, LineValues):
+        """Return whether a column of a log has the objects and arrays of JSON lines as strings."""
+        if not self.is_log:
             return False
         return self._in_values.get(column) == STRING or (
             column in self._pseudo and _RECORD_FIELDS[column] == "value"
@@ -520,10 +534,9 @@ class TopicSource:
         self._entire_values = decoder
         self._use(self._layout)
 
-    def use_log_checks(self, create: Callable[[], LogChecks]) -> None:
-        """Check the records for a pull query, if they can be log lines."""
-        if isinstance(values := self._layout.values, JsonLogValues | LineValues):
-            self.log_checks = values.checks = create()
+    def add_log_columns(self) -> bool:
+        """Adopt what `log_reader` has found beyond the sample, and return whether the columns changed."""
+        return self.is_log and bool(self.log_reader.omitted or self.log_reader.conflicts) and self.widen([])
 
     # -- inference ---------------------------------------------------------------------------------------
 
@@ -555,7 +568,10 @@ class TopicSource:
     def may_lack_columns(self) -> bool:
         """Whether a search of the records could find more columns."""
         return (
-            self.is_sample or self._inference.has_text or (not self.is_declared and bool(self._source_tables))
+            self.is_sample
+            or self._inference.has_text
+            or self.is_log
+            or (not self.is_declared and bool(self._source_tables))
         )
 
     def _sample(self) -> None:
@@ -964,8 +980,8 @@ class TopicSource:
         original, part = part, self._self_contained(part)
         part = part if self.reading is None else self.reading.as_json(part)
         part = with_added_columns(part, self._added_columns)
-        if self.check_times is not None:
-            self.check_times(part)
+        if self.shifts_time and "time" in map(str.lower, names):
+            check_not_converted(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
@@ -1061,7 +1077,11 @@ class TopicSource:
         if type(values) not in (JsonValues, JsonLogValues) or not self.rare_columns.keys().isdisjoint(names):
             return None
         assert isinstance(values, JsonValues)
-        if self._added_columns or (self.reading is not None and self.reading.has_binary_values):
+        if (
+            self.is_log
+            or self._added_columns
+            or (self.reading is not None and self.reading.has_binary_values)
+        ):
             return None
         if not self.is_declared and any(map(values.uses_cell_types, names)):
             return None
@@ -1077,7 +1097,7 @@ class TopicSource:
         )
         fields = set(map(self._field, names)) if self._parts_with_schemas else self._fields(names)
         is_json = isinstance(self._layout.values, JsonLogValues) and "value" in fields
-        has_lines = is_json and not all(value[:1] == b"{" for value in values if value)
+        has_lines = is_json and not all(value[:1] == b"{" for value in unwrapped(values) if value)
         if has_lines or not fields.isdisjoint(("headers", "offset", "partition")):
             part = with_origins(part, batch)
 

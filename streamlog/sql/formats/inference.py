@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import cache, cached_property
@@ -11,13 +12,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.client.reading.log_layouts import ReadTopic, TopicLayouts
-from streamlog.client.reading.log_parser import ParsedLines
+from streamlog.client.reading.log_records import CONTAINER_COLUMNS, MAIN_COLUMNS, LogRecords
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.files.column_types import DECIDES, INHERITED, MISFIT, TEXT, ColumnTypes, types_of
-from streamlog.files.log_lines import format_of, header_of, line_of
+from streamlog.files.container_logs import container_lines, unwrapped
+from streamlog.files.json_logs import LOG_FIELDS, is_logged
+from streamlog.files.log_lines import GENERIC, columns_of, format_of, header_of, line_of
+from streamlog.files.log_zones import header_values
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.formats.log_values import LOG_TYPES, JsonLogValues, LineValues
+from streamlog.sql.formats.log_values import LOG_TYPES, JsonLogValues, LineValues, LogReader
 from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, ValueDecoder
 from streamlog.sql.functions.types import (
     BIGINT,
@@ -42,6 +46,8 @@ WHOLE: Final = SqlType("BIGINT", may_have_fractions=True, keeps_fractions=True)
 _TYPES: Final = {**TYPES_BY_KIND, "bytes": BYTES}
 OVERRIDABLE: Final = ("key", "value", "headers")
 """The pseudo-columns that a field of the same name replaces."""
+_LOG_FILE: Final = re.compile(rb"\.log(?:[.-][^/]*)?$")
+_LOG_NAMES: Final = frozenset({*LOG_FIELDS["level"], *LOG_FIELDS["message"], "log"})
 Found = str | dict[str, SqlType]
 """An inferred schema: the name of a log format, or JSON fields and their types."""
 
@@ -56,6 +62,7 @@ class Inference:
         is_stored: bool,
         is_described: bool = False,
         read_lines: ReadTopic | None = None,
+        was_log: bool = False,
     ) -> None:
         """Start with no records.
 
@@ -65,7 +72,11 @@ class Inference:
             is_stored: Whether the query is stored.
             is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
             read_lines: The function that reads the topic, or None if its records cannot be log lines.
+            was_log: Whether a stored query has taken its JSON objects for log lines.
         """
+        self.log_reader = LogReader()
+        self._was_log = was_log
+        self._has_containers = self._has_log_file = False
         self._read_lines = read_lines
         self.rare_columns: dict[str, SqlType] = {}
         """The columns of other layouts that a query names; see `add_rare_column`."""
@@ -100,6 +111,9 @@ class Inference:
     def add(self, part: Columns) -> None:
         """Widen the schema to include a batch of records."""
         self.has_keys = self.has_keys or any(key is not None for key in part.keys or ())
+        if self._read_lines is not None and (containers := container_lines(part.values or [])):
+            self._has_containers = True
+            part = replace(part, values=unwrapped(part.values or [], containers))
         rows = json_values(part.values or [])
         if part.headers and any(part.headers):
             decided = cache(self._topic_types.decided)
@@ -119,6 +133,8 @@ class Inference:
         present = [value for value in part.values or () if value is not None]
         self.has_text = self.has_text or (self._read_lines is not None and len(objects) < len(present))
         if not self._is_sampled:
+            files = filter(None, set(header_values(part.headers, "file", 0)))
+            self._has_log_file = self._has_log_file or any(map(_LOG_FILE.search, files))
             self._values = self._values + len(present)
             self._objects = self._objects + len(objects)
             self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
@@ -183,12 +199,22 @@ class Inference:
         )
         if self._read_lines is None or not self._is_sampled:
             return JsonValues(fields, has_cell_types=has_cell_types) if fields else ValueDecoder()
+        reader = self.log_reader
         if self._format is None and fields:
-            fields = {name: type for name, type in fields.items() if name not in self.rare_columns}
-            return JsonLogValues(fields, self._layouts, self.rare_columns, has_cell_types, self._has_lines)
-        if self._format is None and not self.rare_columns:
+            own = {name: type for name, type in fields.items() if name not in self.rare_columns}
+        else:
+            own = {name: LOG_TYPES[name] for name in (columns_of(self._format) if self._format else ())}
+        rare = dict(self.rare_columns)
+        if self.is_log:
+            for name in (name for name in reader.omitted if name not in OVERRIDABLE):
+                named = next((other for other in (*own, *rare) if other.lower() == name), name)
+                own.setdefault(named, rare.pop(named, None) or LOG_TYPES.get(name, UNKNOWN))
+            own, rare = ({name: self._in_log(name, some[name]) for name in some} for some in (own, rare))
+        if self._format is None and fields:
+            return JsonLogValues(own, rare, self._layouts, reader, has_cell_types, self.is_log)
+        if self._format is None and not (own or rare):
             return ValueDecoder()
-        values = LineValues(self._format, self._layouts, self.rare_columns, has_cell_types)
+        values = LineValues(own, rare, self._format, self._layouts, reader, has_cell_types)
         values.objects.topic_types = self._topic_types
         return values
 
@@ -196,7 +222,31 @@ class Inference:
 
     @cached_property
     def _sampled_format(self) -> str | None:
-        return format_of(list(map(line_of, self._lines)))
+        has_runtime_times = self._has_containers and 2 * self._objects < self._values
+        return format_of(list(map(line_of, self._lines))) or (
+            f"{GENERIC}+time" if has_runtime_times else None
+        )
+
+    @cached_property
+    def is_log(self) -> bool:
+        """Whether the records are log lines. JSON objects can also be other data, which keeps its own types."""
+        if self._read_lines is None or self._format is not None or self._is_stored:
+            return self._read_lines is not None and (self._format is not None or self._was_log)
+        if self._has_containers:
+            return True
+        if self._has_cell_types or _LOG_NAMES.isdisjoint(map(str.lower, self._fields)):
+            return False
+        is_from_log = self._has_log_file or self._has_lines
+        return any(
+            isinstance(row, dict) and is_logged(row, is_from_log) for row in json_values([*self._lines])
+        )
+
+    def _in_log(self, name: str, type: SqlType) -> SqlType:
+        """Return the type of a column in a topic of log lines. A stored query keeps its types."""
+        if name.lower() in MAIN_COLUMNS and not self._is_stored:
+            return LOG_TYPES[name.lower()]
+        is_mixed = type == UNKNOWN and len(self._fields.get(name, ())) > 1
+        return STRING if (is_mixed or name in self.log_reader.conflicts) and not self._is_stored else type
 
     @cached_property
     def _format(self) -> str | None:
@@ -223,7 +273,7 @@ class Inference:
     def add_rare_column(self, name: str, parts: Iterable[Columns]) -> None:
         """Add a column that the topic lacks, if a log line in `parts` or a JSON line so far has it in any case.
 
-        If both have it, and with different types, each value keeps its own.
+        If both have it, and with different types, it is text.
         """
         if self._read_lines is None:
             return
@@ -231,17 +281,27 @@ class Inference:
         fields = {field: self._type(field) for field in self._fields if field.lower() == name}
         if fields and self._format is None:
             return
-        if name in LOG_TYPES and any(self._has_column(part, name) for part in parts):
+        if name in MAIN_COLUMNS and self.is_log:
+            fields = {name: LOG_TYPES[name]}
+        elif (
+            name in CONTAINER_COLUMNS
+            and not fields
+            and any(container_lines(part.values or []) for part in parts)
+        ):
+            fields = {name: STRING}
+        elif name in LOG_TYPES and any(self._has_column(part, name) for part in parts):
             own = LOG_TYPES[name]
-            is_common = name == "time" or all(type.name == own.name for type in fields.values())
-            fields = {name: own if is_common else UNKNOWN}
+            fields = {name: own if all(type.name == own.name for type in fields.values()) else STRING}
         self.rare_columns = self.rare_columns | fields
 
     def _has_column(self, part: Columns, name: str) -> bool:
-        if all(not value or value.startswith(b"{") for value in part.values or ()):
+        if not self.is_log and all(not value or value.startswith(b"{") for value in part.values or ()):
             return False
-        lines = ParsedLines(part, [name], self._layouts, self._format)
-        return any(name in lines.columns_in(row) for row in range(len(part)))
+        records = LogRecords(part, [name], self._layouts, self._format)
+        nulls = [None] * len(records.object_rows)
+        if self.is_log and name in LOG_FIELDS and any(records.column(name, nulls, lambda *_: None)):
+            return True
+        return any(name in records.lines.columns_in(at) for at in range(len(records.text_rows)))
 
     # -- fields ------------------------------------------------------------------------------------------
 

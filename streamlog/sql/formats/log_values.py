@@ -1,19 +1,24 @@
-"""Decoders for topics whose records can be log lines of several layouts, or JSON objects.
+"""Decoders for undeclared topics whose records can be log lines of several layouts, or JSON objects.
 
-The first records choose the decoder, and with it the columns of `*` and their types. Every record is then read by its
-own layout, and its values are converted to those types.
+The first records choose the decoder. Every record is then read by its own layout; see `client/reading/log_records.py`.
+A pull query runs again if it finds a column that `*` lacks, or a value that makes its column text. A persistent query
+has fixed columns, and passes on such a value as it is.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.reading.latest import selected
-from streamlog.client.reading.log_parser import ParsedLines, converted, day_of
+from streamlog.client.reading.log_parser import converted, day_of
+from streamlog.client.reading.log_records import AMBIGUOUS_DATE, DATE_ORDER_ADVICE, MAIN_COLUMNS, LogRecords
+from streamlog.errors import SqlError
+from streamlog.errors.schemas import as_mistake
+from streamlog.files.container_logs import unwrapped
 from streamlog.files.json_logs import LOG_FIELDS, log_field
-from streamlog.files.log_lines import KINDS, columns_of, header_of, line_of
+from streamlog.files.log_lines import KINDS, header_of, line_of
+from streamlog.sql.conversions import is_strict
 from streamlog.sql.formats.column_decoders import Report, ignore_losses, json_value, strings
 from streamlog.sql.formats.value_formats import (
     NOT_AN_OBJECT,
@@ -22,52 +27,131 @@ from streamlog.sql.formats.value_formats import (
     match_in_any_case,
 )
 from streamlog.sql.functions.operators import item
-from streamlog.sql.functions.types import BIGINT, STRING, TIMESTAMP, UNKNOWN, SqlType
+from streamlog.sql.functions.types import BIGINT, STRING, TIMESTAMP, SqlType
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
     from streamlog.client.reading.log_layouts import TopicLayouts
     from streamlog.columns import Columns
-    from streamlog.sql.formats.log_checks import LogChecks
 
 LOG_TYPES: Final = {
     name: {"integer": BIGINT, "timestamp": TIMESTAMP}.get(kind, STRING) for name, kind in KINDS.items()
 }
 """The columns that log lines can have."""
-_KINDS: Final = {
-    "STRING": "string", "BIGINT": "integer", "DOUBLE": "double", "DECIMAL": "decimal", "TIMESTAMP": "timestamp",
+_SCALARS: Final[dict[str, tuple[str, set[type]]]] = {
+    "STRING": ("string", {str}), "BIGINT": ("integer", {int}), "DOUBLE": ("double", {int, float}),
+    "BOOLEAN": ("boolean", {bool}),
 }  # fmt: skip
-_JSON_CLASSES: Final = {"STRUCT": dict, "MAP": dict, "ARRAY": list, "BOOLEAN": bool}
-"""The types that only JSON lines give to a column."""
-MAIN_COLUMNS: Final = ("time", "level", "message", "status")
-"""A line loses more than a detail, such as its thread, if `*` lacks one of these."""
-_AMBIGUOUS_DATE: Final = (
-    "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
-    "with --pattern and --date-order)"
-)
+"""The kind and the Python types of the columns in which layouts can conflict."""
+_OMITTED_MAX: Final = 200
+
+
+class LogReader:
+    """The reader of one query's log lines, which notes what the first records of the topic did not show."""
+
+    with_metadata: Callable[[Columns], Columns] | None = None
+    """Reads the headers and timestamps of records. Most columns of JSON lines are faster without them."""
+
+    def __init__(self) -> None:
+        self.has_star = False
+        """Whether to collect `omitted`."""
+        self.omitted: dict[str, None] = {}
+        """The columns of other layouts that `*` needs, in the order of their appearance."""
+        self.conflicts: set[str] = set()
+        """The columns that have values of another type."""
+
+    def read(
+        self, decoder: LineValues | JsonLogValues, part: Columns, names: Sequence[str], report: Report
+    ) -> list[Column]:
+        """Decode the named columns of a batch."""
+        wanted = [name.lower() for name in names]
+        records = LogRecords(part, wanted, decoder.layouts, decoder.format, self.with_metadata)
+        fields: list[list[Any]] = [[]] * len(names)
+        if records.object_rows:
+            fields = list(map(list, decoder.objects.read(records.objects, names, ignore_losses)))
+            if decoder.format is not None:
+                match_in_any_case(records.objects.values or [], names, fields, False, decoder.columns)
+
+        def report_date(row: int, time: str) -> None:
+            if is_strict():
+                problem = f"the time {time!r} in topic {part.topic!r} {AMBIGUOUS_DATE}"
+                raise as_mistake(SqlError(f"{problem}. {DATE_ORDER_ADVICE}"))
+            report(f"the column time (it {AMBIGUOUS_DATE}; see --date-order)", [row], [time] * len(part))
+
+        if self.has_star:
+            self._note_omitted(decoder, records)
+        return [
+            self._fitted(name, decoder.columns[name], records.column(name.lower(), own, report_date))
+            for name, own in zip(names, fields, strict=True)
+        ]
+
+    def _fitted(self, name: str, type: SqlType, column: list[Any]) -> list[Any]:
+        """Convert values to their column's type if that loses nothing, and note a conflict otherwise."""
+        if type.name not in _SCALARS or type.is_from_text:
+            return column
+        kind, classes = _SCALARS[type.name]
+        classes = {*classes, None.__class__, *[float] * type.may_have_fractions}
+        if classes.issuperset(map(_type_of, column)):
+            return column
+        for row, value in enumerate(column):
+            if _type_of(value) not in classes:
+                fitted = converted(value, kind) if kind == "string" or name.lower() in KINDS else None
+                if fitted is None and value != "":
+                    self.conflicts.add(name)
+                else:
+                    column[row] = fitted
+        return column
+
+    def _note_omitted(self, decoder: LineValues | JsonLogValues, records: LogRecords) -> None:
+        shown = {name.lower() for name in decoder.columns if name not in decoder.rare_columns}
+        found: dict[str, None] = {}
+        # A detail such as a thread is no reason to add the columns of a line that only resembles another format.
+        if records.text_rows and (missing := {*MAIN_COLUMNS, "status"} - shown):
+            for at in records.lines.others_with(missing):
+                found |= dict.fromkeys(records.lines.columns_in(at))
+        # If JSON lines come first, their new fields are found as in any other topic.
+        for row in records.object_rows if isinstance(decoder, LineValues) else ():
+            fields = records.fields(row)
+            if not fields.keys() <= shown | found.keys():
+                sources = {
+                    own[0]: name for name in MAIN_COLUMNS if (own := log_field(fields, name, day_of(0)))
+                }
+                found |= dict.fromkeys(sources.get(field, field) for field in fields)
+        for name in found:
+            if name not in shown and len(self.omitted) < _OMITTED_MAX:
+                self.omitted[name] = None
+
+
+_type_of: Final[Callable[[object], type]] = type
 
 
 class LineValues(ValueDecoder):
     """A decoder for a topic whose first records are mostly text."""
 
-    checks: LogChecks | None = None
-
     def __init__(
-        self, format: str | None, layouts: TopicLayouts, rare: dict[str, SqlType], has_cell_types: bool
+        self,
+        own: dict[str, SqlType],
+        rare: dict[str, SqlType],
+        format: str | None,
+        layouts: TopicLayouts,
+        reader: LogReader,
+        has_cell_types: bool,
     ) -> None:
         """Create a decoder.
 
         Args:
+            own: The columns of `*`.
+            rare: The columns that only other layouts have.
             format: The format of the first lines, if they have one.
             layouts: The layouts of the topic.
-            rare: The columns that only other layouts have.
+            reader: The reader of the query.
             has_cell_types: Whether to apply the column types in the headers of JSON records.
         """
-        own = {name: LOG_TYPES[name] for name in (columns_of(format) if format else ())}
         super().__init__(own | rare)
         self.format = format
         self.rare_columns = rare
-        self._layouts = layouts
+        self.layouts = layouts
+        self._reader = reader
         self.objects = JsonValues(self.columns, has_cell_types=has_cell_types)
         """The decoder for the lines that are JSON objects."""
 
@@ -75,59 +159,44 @@ class LineValues(ValueDecoder):
         return {"value", "headers", "timestamp"} if name.lower() == "time" else {"value", "headers"}
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
-        lines = ParsedLines(part, [name.lower() for name in names], self._layouts, self.format)
-        columns = [_line_column(lines, part, name, self.columns[name], report) for name in names]
-        rows = [row for row in lines.unparsed if lines.lines[row].lstrip().startswith("{")]
-        if rows:
-            objects = selected(part, rows)
-            fields = list(map(list, self.objects.read(objects, names, ignore_losses)))
-            match_in_any_case(objects.values or [], names, fields, False, self.columns)
-            for name, column, given in zip(names, columns, fields, strict=True):
-                if name.lower() in KINDS:
-                    given = _with_other_names(name, given, objects)
-                    given = _converted(name, self.columns[name], given, objects, _at(rows, len(part), report))
-                _fill(column, rows, given)
-        if self.checks is not None and self.checks.has_star and (star := _star(self, names, columns)):
-            omitted = _omitted_from_lines(lines, star)
-            for row in rows:
-                if others := _omitted_from_object((part.values or [])[row], star):
-                    omitted[row] = others
-            self.checks.note_omitted(star, omitted)
-        return list(columns)
+        return self._reader.read(self, part, names, report)
+
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
+        return strings(unwrapped(values))
 
 
 class JsonLogValues(JsonValues):
     """A decoder for an undeclared topic whose first records are mostly JSON objects."""
 
-    with_metadata: Callable[[Columns], Columns]
-    """Reads the headers and timestamps of records. Only text lines need them, and they would slow down JSON."""
-    checks: LogChecks | None = None
+    format: Final = None
 
     def __init__(
         self,
-        fields: dict[str, SqlType],
-        layouts: TopicLayouts,
+        own: dict[str, SqlType],
         rare: dict[str, SqlType],
+        layouts: TopicLayouts,
+        reader: LogReader,
         has_cell_types: bool,
-        has_lines: bool,
+        is_log: bool,
     ) -> None:
-        """Create a decoder like `LineValues`. `has_lines` is whether the first records include log lines."""
-        super().__init__(fields | rare, has_cell_types=has_cell_types)
+        """Create a decoder like `LineValues`. Unless it `is_log`, JSON objects keep their fields as they are."""
+        super().__init__(own | rare, has_cell_types=has_cell_types)
         self.rare_columns = rare
-        self._layouts = layouts
-        self._has_lines = has_lines or bool(rare)
-        self._is_log = bool(rare) or any(
-            name.lower() in ("time", "level", "message", "msg") for name in fields
-        )
-        """Whether text is expected among the records. In other topics, it is reported as invalid."""
+        self.layouts = layouts
+        self.is_log = is_log
+        self._reader = reader
+        self.objects = JsonValues(self.columns, has_cell_types=has_cell_types)
+        self._expects_text = bool(rare) or any(name.lower() in (*MAIN_COLUMNS, "msg") for name in own)
+        """Whether log lines may be among other objects. In other topics, text is reported as invalid."""
 
     def fields(self, name: str) -> set[str]:
-        fields = super().fields(name)
-        if name.lower() not in KINDS or not self._has_lines:
-            return fields
-        return fields | ({"headers", "timestamp"} if name.lower() == "time" else {"headers"})
+        is_time = name.lower() == "time" and (self.is_log or name in self.rare_columns)
+        return {"value", "headers", "timestamp"} if is_time else super().fields(name)
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
+        self.objects.topic_types = self.topic_types
+        if self.is_log:
+            return self._reader.read(self, part, names, report)
         rejected: set[int] = set()
 
         def collect(what: str, indexes: Sequence[int], given: Column) -> None:
@@ -136,74 +205,37 @@ class JsonLogValues(JsonValues):
             else:
                 report(what, indexes, given)
 
-        columns = [
-            _converted(name, self.columns[name], _with_other_names(name, column, part), part, report)
-            if name in self.rare_columns
-            else column
-            for name, column in zip(names, super().read(part, names, collect), strict=True)
-        ]
-        if not rejected:
-            self._check(part, names, columns, [])
-            return columns
-        rows = sorted(rejected)
-        others = selected(part, rows)
-        wanted = [name.lower() for name in names]
-        lacks_headers = others.headers is None and not KINDS.keys().isdisjoint(wanted)
-        if lacks_headers or (others.timestamps is None and "time" in wanted):
-            others = self.with_metadata(others)
-        lines = ParsedLines(others, wanted, self._layouts, None)
-        report_line = _at(rows, len(part), report)
-        filled = list(map(list, columns))
-        for name, column in zip(names, filled, strict=True):
-            _fill(column, rows, _line_column(lines, others, name, self.columns[name], report_line))
-        has_lines = self._has_lines or len(lines.unparsed) < len(rows)
-        invalid = [
-            row
-            for at, row in enumerate(rows)
-            if not (self._is_log and has_lines and not lines.lines[at].lstrip().startswith("{"))
-            and not set(wanted) <= set(lines.columns_in(at))
-        ]
-        if invalid:
+        block = dict(zip(names, super().read(part, names, collect), strict=True))
+        if rare := [name for name in names if name in self.rare_columns and name.lower() in LOG_FIELDS]:
+            block |= zip(rare, self._reader.read(self, part, rare, ignore_losses), strict=True)
+        if rows := self._line_rows(part.values or [], sorted(rejected)):
+            lines = selected(part, rows)
+            if lines.timestamps is None and self._reader.with_metadata is not None:
+                lines = self._reader.with_metadata(lines)
+            for name, column in zip(names, self._reader.read(self, lines, names, ignore_losses), strict=True):
+                block[name] = _filled(block[name], rows, column)
+        if invalid := sorted(rejected.difference(rows)):
             report(NOT_AN_OBJECT, invalid, part.values or [])
-        self._check(part, names, filled, rows)
-        if self.checks is not None and self.checks.has_star and (star := _star(self, names, filled)):
-            omitted = _omitted_from_lines(lines, star)
-            self.checks.note_omitted(star, {rows[at]: omitted[at] for at in omitted})
-        return list(filled)
+        return [block[name] for name in names]
 
-    def _check(
-        self, part: Columns, names: Sequence[str], columns: Sequence[Column], lines: list[int]
-    ) -> None:
-        """Check the columns that the first JSON records have defined. `lines` are the rows that are text."""
-        if self.checks is None:
-            return
-        block = {
-            name: column for name, column in zip(names, columns, strict=True) if name not in self.rare_columns
-        }
-        rows: Sequence[int] = range(len(part))
-        if lines:
-            rows = sorted(set(rows).difference(lines))
-        if "level" in self.columns and not self.checks.has_star:
-            if lines:
-                part = selected(part, rows)
-                block = {name: [column[row] for row in rows] for name, column in block.items()}
-            self.checks.check_field_names(part, block)
+    def _line_rows(self, values: Sequence[bytes | None], rows: Sequence[int]) -> list[int]:
+        """Return those of some rows without valid JSON that belong to a log."""
+        lines = {row: line_of(values[row] or b"") for row in rows if self._expects_text}
+        has_log = self.rare_columns or any(map(header_of, lines.values()))
+        return [row for row, line in lines.items() if has_log and not line.lstrip().startswith("{")]
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
+        if self.is_log:
+            return strings(unwrapped(values))
         lines: list[int] = []
 
         def collect(what: str, indexes: Sequence[int], given: Column) -> None:
-            line_by_row = {row: line_of(values[row] or b"") for row in indexes}
-            if self._is_log and (self._has_lines or any(map(header_of, line_by_row.values()))):
-                lines.extend(row for row, text in line_by_row.items() if not text.lstrip().startswith("{"))
+            lines.extend(self._line_rows(values, indexes))
             if invalid := sorted(set(indexes).difference(lines)):
                 report(what, invalid, given)
 
         column = super().entire(values, collect)
-        if lines:
-            column = list(column)
-            _fill(column, lines, strings([values[row] for row in lines]))
-        return column
+        return _filled(column, lines, strings([values[row] for row in lines])) if lines else column
 
 
 def json_lines(values: Sequence[bytes | None]) -> Column:
@@ -215,91 +247,18 @@ def json_lines(values: Sequence[bytes | None]) -> Column:
     return lines
 
 
-def nested_json(values: Sequence[bytes | None], field: str | None) -> Column:
+def nested_json(values: list[bytes | None], field: str | None) -> Column:
     """Return one field of each JSON line, or else the entire object. A text line has neither."""
-    objects = [json_value(value) if value and value.lstrip().startswith(b"{") else None for value in values]
+    objects = [
+        json_value(value) if value and value.lstrip().startswith(b"{") else None
+        for value in unwrapped(values)
+    ]
     objects = [row if isinstance(row, dict) else None for row in objects]
     return objects if field is None else [item(row, field) for row in objects]
 
 
-def _with_other_names(name: str, column: Column, objects: Columns) -> list[Any]:
-    """Complete a log column of JSON lines from the fields that have another name for it, such as `ts`."""
-    if name.lower() not in LOG_FIELDS or None not in column:
-        return list(column)
-    completed = list(column)
-    for row, value in enumerate(objects.values or ()):
-        if completed[row] is None and value and value.lstrip().startswith(b"{"):
-            today = day_of(objects.timestamps[row] if objects.timestamps else 0)
-            if found := log_field(_lowercase_fields(value), name.lower(), today):
-                completed[row] = found[1]
-    return completed
-
-
-def _lowercase_fields(value: bytes | None) -> dict[str, Any]:
-    fields = json_value(value or b"")
-    return {name.lower(): field for name, field in fields.items()} if isinstance(fields, dict) else {}
-
-
-def _star(decoder: ValueDecoder, names: Sequence[str], columns: Sequence[Column]) -> dict[str, Column]:
-    """Return the columns of `*`, or none if only some of them have been read."""
-    block = dict(zip(names, columns, strict=True))
-    shown = [name for name in decoder.columns if name not in decoder.rare_columns]
-    return {name: block[name] for name in shown} if all(name in block for name in shown) else {}
-
-
-def _omitted_from_lines(lines: ParsedLines, star: Collection[str]) -> dict[int, frozenset[str]]:
-    """Return the columns that `*` omits from each line that loses one of its `MAIN_COLUMNS`."""
-    shown = set(map(str.lower, star))
-    missing = {name for name in MAIN_COLUMNS if name not in shown}
-    return {row: frozenset(lines.columns_in(row)) - shown for row in lines.others_with(missing)}
-
-
-def _omitted_from_object(value: bytes | None, star: Collection[str]) -> frozenset[str]:
-    """Return the fields that `*` omits from a JSON line."""
-    fields = _lowercase_fields(value)
-    sources = (
-        log_field(fields, name, day_of(0)) for name in star if name in LOG_FIELDS and name not in fields
-    )
-    return frozenset(fields).difference(star, (found[0] for found in sources if found))
-
-
-def _line_column(lines: ParsedLines, part: Columns, name: str, type: SqlType, report: Report) -> list[Any]:
-    """Return a column of log lines, in the type that the topic has for it."""
-    if name.lower() not in KINDS:
-        return [None] * len(part)
-    column = lines.column(name.lower(), partial(report, _AMBIGUOUS_DATE))
-    is_same = type.name == LOG_TYPES[name.lower()].name
-    return column if is_same else _converted(name, type, column, part, report)
-
-
-def _converted(name: str, type: SqlType, given: Column, part: Columns, report: Report) -> list[Any]:
-    """Convert the values of one layout to a type that comes from another, and report those that become NULL."""
-    if type == UNKNOWN:
-        return list(given)
-    kind = _KINDS.get(type.name, "")
-    pairs = zip(given, part.timestamps or [0] * len(given), strict=True)
-    own = _JSON_CLASSES.get(type.name, ())
-    column = [
-        value if value is None or isinstance(value, own) else converted(value, kind, time_ms)
-        for value, time_ms in pairs
-    ]
-    lost = [row for row, value in enumerate(column) if value is None and given[row] not in (None, "")]
-    if lost:
-        report(f"column {name} {type}", lost, given)
-    return column
-
-
-def _fill(column: list[Any], rows: Sequence[int], values: Column) -> None:
+def _filled(column: Column, rows: Sequence[int], values: Column) -> Column:
+    filled = list(column)
     for row, value in zip(rows, values, strict=True):
-        column[row] = value
-
-
-def _at(rows: Sequence[int], count: int, report: Report) -> Report:
-    """Adapt the report of a batch of `count` records to a selection of its rows."""
-
-    def report_selected(what: str, indexes: Sequence[int], given: Column) -> None:
-        column: list[Any] = [None] * count
-        _fill(column, rows, given)
-        report(what, [rows[index] for index in indexes], column)
-
-    return report_selected
+        filled[row] = value
+    return filled

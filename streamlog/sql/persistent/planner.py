@@ -20,6 +20,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.counted_casts import tried_columns
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_other_spellings, with_rare_fields
+from streamlog.sql.columns.shifted_times import shifts_time
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.zoned_windows import zoned_event_time
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
@@ -68,6 +69,7 @@ _KEY_VERSION: Final = " key"
 _VALUE_VERSION: Final = " value"
 _READING: Final = " reading"
 _RARE_COLUMNS: Final = " rare columns"
+_LINE_USE: Final = " lines"
 
 
 class _Use(msgspec.Struct, frozen=True):
@@ -171,6 +173,7 @@ class Planner:
             value_version=int(value_version) if isinstance(value_version, str) else None,
             reading=reading,
             rare_columns=rare_columns if isinstance(rare_columns, dict) else None,
+            line_use=None if before is None else before.found.get(name + _LINE_USE),
         )
         source.has_definition = known is not None
         source.declaration = known
@@ -231,6 +234,7 @@ class Planner:
         apply_output_types(topic, query, before if is_stored else None)
         if query is not None and "TRY_CAST" in text.upper():
             topic.tried_columns = tried_columns(text, query)
+        topic.shifts_time = query is not None and "CONVERT_TZ" in text.upper() and shifts_time(query, source)
         topic.zoned_time = None if query is None else zoned_event_time(query, topic.event_time)
         return known, topic
 
@@ -668,6 +672,8 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
             found[source.name + _KEY_VERSION] = str(source.registered.key_version)
         if source.registered is not None and source.registered.value_version is not None:
             found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
+        if source.line_use and source.may_store_lines:
+            found[source.name + _LINE_USE] = source.line_use
         if source.rare_columns:
             found[source.name + _RARE_COLUMNS] = as_text(dict(source.rare_columns))
         if source.reading is not None:

@@ -60,7 +60,7 @@ class PreparedLookup:
         earlier, topic = self.topic, question.indexed_topic
         self._plan = self.topic = None
         if statement.add_new_fields():  # These columns belong to the rows that were just read.
-            return statement.checked(statement.answer(statement.validated()))
+            return statement.answer(statement.validated())
         # A topic that is created later could take a name that differs from this topic's in case.
         if (
             topic
@@ -71,7 +71,7 @@ class PreparedLookup:
             self.topic = topic
             if earlier is not None and earlier.name == topic.name:
                 self._plan = statement, question, context.planner.feeding([name])
-        return statement.checked(result)
+        return result
 
     def _reused(self, parameters: Parameters) -> ColumnarResult | None:
         """Execute the last plan. Otherwise note the present state, which a new plan will be at least as recent as."""
@@ -92,7 +92,7 @@ class PreparedLookup:
         statement, question, _ = plan
         question.bind(parameters)
         result = statement.answer(question)
-        return None if statement.add_new_fields() else statement.checked(result)
+        return None if statement.add_new_fields() else result
 
     def _has_same_columns(self, topic: TopicSource, views: Any) -> bool:
         """Return whether a new plan would be the same, although the topic has changed."""

@@ -10,7 +10,6 @@ those columns unknown. That shows whether more records could make it valid, and 
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,7 +38,6 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.declared.results import with_declared_types
 from streamlog.sql.declared.traits import PLAIN, Traits
-from streamlog.sql.formats.log_checks import LogChecks
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
@@ -51,7 +49,6 @@ from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
-from streamlog.sql.pull.local_times import check_local_times, check_mixed_zones
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.past_rows import check_unchanged
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
@@ -79,9 +76,7 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters
     """
     statement = Statement(context, text, query, parameters)
     result = statement.answer(statement.validated())
-    return statement.checked(
-        statement.answer(statement.validated()) if statement.add_new_fields() else result
-    )
+    return statement.answer(statement.validated()) if statement.add_new_fields() else result
 
 
 def declared_answer(question: PullQuery, traits: Traits) -> ColumnarResult:
@@ -210,19 +205,8 @@ class Statement:
         """Add what the last execution found beyond the samples, and return whether any columns changed."""
         changes = [field.add_to_topic() for field in self._new_fields]
         changes += [topic.add_hidden_fields() for topic in self._topics()]
+        changes += [topic.add_log_columns() for topic in self._topics()]
         return any(changes) or self._has_new_columns
-
-    def checked(self, result: ColumnarResult) -> ColumnarResult:
-        """Return the final result, and warn if `*` has omitted columns of the log lines in it."""
-        for topic in self._topics():
-            if topic.log_checks is not None:
-                topic.log_checks.check_result(dict(zip(result.names, result.columns, strict=True)))
-        return result
-
-    def _log_checks(self, topic: str) -> LogChecks:
-        parts = list(parts_of(self._query))
-        named = {part.name.lower() for part in parts if isinstance(part, syntax.Name)}
-        return LogChecks(topic, named, has_star(self._query))
 
     # -- sampled columns -------------------------------------------------------------------------------------
 
@@ -361,9 +345,7 @@ class Statement:
             )
             if isinstance(topic := self._sources[key][0], TopicSource):
                 find_other_spellings(self._text, topic, self._query)
-                check_local_times(topic, self._query)
-                topic.use_log_checks(partial(self._log_checks, topic.name))
-                check_mixed_zones(topic, self._query)
+                topic.log_reader.has_star = topic.is_log and has_star(self._query)
         return self._sources[key]
 
     def _topic(self, source: syntax.TableReference) -> TopicSource:

@@ -153,4 +153,5 @@ def test_log_lines_reach_sinks_with_the_columns_of_sql(cli):
     cli("connect", "t", "lake/", "--parse-logs")
     assert set(pq.read_table("lake")["time"].to_pylist()) == {datetime(2026, 1, 5, 10, 0, 1, 500_000), None}
     cli("produce", "words", "--create", stdin=b"hello\n")
-    assert "no known layout" in cli("connect", "words", "./out.jsonl", "--parse-logs").err
+    cli("connect", "words", "./out.jsonl", "--parse-logs")
+    assert Path("out.jsonl").read_text() == '{"value":"hello"}\n'

@@ -11,6 +11,7 @@ import streamlog
 from streamlog.client.reading.log_layouts import TopicLayouts
 from streamlog.client.reading.log_parser import ParsedLines
 from streamlog.columns import Columns
+from streamlog.errors import SqlError
 from streamlog.files.log_lines import columns_of, format_of
 from streamlog.sql.functions.timestamps import to_ms
 
@@ -208,15 +209,13 @@ def test_message_keeps_its_no_break_spaces() -> None:
 
 
 @pytest.mark.parametrize("day", ["01/05/26", "01-05-26", "26.01.05", "1/5/2026"])
-def test_ambiguous_date_is_null_with_a_warning(day: str) -> None:
+def test_ambiguous_date_is_an_error(day: str) -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("logs")
         with cluster.producer() as producer:
             producer.send("logs", f"{day} 10:00:01 [INFO] up".encode())
-        rows = cluster.sql("SELECT time, level FROM logs")
-        assert [tuple(row) for row in rows] == [(None, "INFO")]
-        [warning] = map(str, rows.warnings)
-        assert "--date-order" in warning and day in warning
+        with pytest.raises(SqlError, match=f"{day}.*--date-order"):
+            cluster.sql("SELECT time, level FROM logs")
 
 
 def test_order_of_day_and_month_is_never_guessed() -> None:

@@ -1,0 +1,71 @@
+"""The record headers with which the file source completes the times of log lines: their zone and date order.
+
+A machine whose local time is UTC adds no zone. A time without a zone and without that header is taken as written.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import lru_cache
+from itertools import groupby
+from typing import Final
+from zoneinfo import ZoneInfo, available_timezones
+
+from streamlog.record import Headers
+from streamlog.values.times import epoch_ms
+from streamlog.values.zones import to_utc
+
+ZONE_HEADER: Final = "streamlog.time-zone"
+ORDER_HEADER: Final = "streamlog.date-order"
+_COMPARED_DAYS: Final = 730
+_DELAY_MS_MAX: Final = 900_000
+"""The time within which a line counts as copied right after it was logged."""
+
+
+def header_values(headers: Sequence[Headers] | None, name: str, count: int) -> list[bytes | None]:
+    """Return one header of each of `count` records."""
+    values: list[bytes | None] = []
+    for common, run in groupby(headers or ()):
+        values += [dict(common).get(name)] * len(list(run))
+    return values or [None] * count
+
+
+def local_zone() -> str | None:
+    """Return the name of this process's time zone, or None if that is UTC."""
+    return (
+        _zone_name(os.environ.get("TZ"), time.timezone, time.altzone)
+        if time.timezone or time.altzone
+        else None
+    )
+
+
+@lru_cache(1)
+def _zone_name(setting: str | None, *offsets: int) -> str:
+    """Find a zone with the local offsets. Windows, a copied /etc/localtime and a rule in TZ do not name one."""
+    now = int(time.time())
+    local = {at: time.localtime(at).tm_gmtoff for at in range(now, now - _COMPARED_DAYS * 86_400, -86_400)}
+
+    def candidates() -> Iterator[str]:
+        yield (setting or os.path.realpath("/etc/localtime")).lstrip(":").rpartition("zoneinfo/")[2]
+        if len(set(local.values())) > 1:
+            yield from sorted(available_timezones())
+
+    for name in candidates():
+        with suppress(KeyError, ValueError, OSError):
+            zone = ZoneInfo(name)
+            if all(datetime.fromtimestamp(at, zone).utcoffset() == timedelta(0, local[at]) for at in local):
+                return name
+    return time.strftime("%z")
+
+
+def local_to_utc(local: datetime, zone: bytes, record_ms: int) -> datetime:
+    """Convert a line's time. When daylight saving time ends, its record's timestamp selects one of the two hours."""
+    try:
+        second = to_utc(local.replace(fold=1), zone.decode()).replace(fold=0)
+        return second if 0 <= record_ms - epoch_ms(second) < _DELAY_MS_MAX else to_utc(local, zone.decode())
+    except OverflowError:  # the first or last day of the calendar
+        return local
