@@ -206,7 +206,7 @@ class Program:
             from streamlog.streams.rows.schema_formats import SchemaFormat
 
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
-            format = SchemaFormat(codec, option == "key", self.name, self._cluster_of_formats, topic)
+            format = SchemaFormat(codec, option == "key", self.name, self.running_cluster, topic)
             self.schema_formats.append(format)
             return format
         return format_of(given, option, self._nonce)
@@ -221,7 +221,8 @@ class Program:
         key_format.is_declared = formats_of(topic) is not None
         return format, key_format
 
-    def _cluster_of_formats(self) -> Cluster:
+    def running_cluster(self) -> Cluster:
+        """Return the cluster that the steps run on. Under a test driver, that is not the program's own."""
         return self._schema_cluster or self.cluster
 
     def use_schemas_of(self, cluster: Cluster | None) -> None:

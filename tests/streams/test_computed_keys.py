@@ -10,6 +10,7 @@ import pytest
 
 from streamlog import Streams, col, tumbling
 from streamlog.streams.rows import key_quotes
+from streamlog.testing import TopologyDriver
 from tests.streams.scenes import START, send, warned, written
 
 NOON = datetime(2025, 1, 1, 12, tzinfo=timezone.utc)
@@ -164,3 +165,12 @@ def test_sql_compares_decimals_without_a_scale_by_value(cluster):
     assert sorted(map(tuple, cluster.sql("SELECT price, n FROM counts"))) == [(7.5, 2), (10, 2)]
     assert [row.n for row in cluster.sql("SELECT n FROM counts WHERE price = 7.50")] == [2]
     assert sorted(row.shelf for row in cluster.sql("SELECT shelf FROM shelved")) == [1, 1, 2, 2]
+
+
+def test_driver_keeps_the_types_and_spellings_of_keys_in_its_own_cluster(cluster):
+    app = Streams(cluster, "app")
+    app.stream("in", value="json").group_by(col).count("n")
+    with TopologyDriver(app, {"in": 2}) as driver:
+        driver.send("in", 7, key="a"), driver.restart(), driver.send("in", 7.0, key="b")
+        assert dict(driver.store("n").items()) == {7: 2}
+    assert cluster.topics == []

@@ -59,7 +59,7 @@ class KeyQuotes:
         keys = self._unquoted(keys)
         if not self._equalizes or _has_one_spelling(keys):
             return keys
-        cluster = self._program.cluster
+        cluster = self._program.running_cluster()
         if self._inputs and (samples := list(_samples(cluster, self._inputs))):
             self._equalizes = not any(_FRACTION.search(key) for some in samples for key in some)
             self._inputs = []
@@ -76,7 +76,7 @@ class KeyQuotes:
 
     def _stored_spellings(self) -> set[bytes]:
         """Return the keys of the stores that may not be in the one spelling. The tasks of a process share them."""
-        cluster = self._program.cluster
+        cluster = self._program.running_cluster()
         logs = {changelog_topic(self._application, spec.name): spec for spec in self._stores}
         topics = [cluster.topic(name) for name in sorted(logs.keys() & set(cluster.topics))]
         identity = [topic.topic_id for topic in topics]
@@ -113,7 +113,7 @@ class KeyQuotes:
     def _decide(self, enum_values: set[bytes]) -> bool | None:
         """Return whether to write text, or None if that can wait until a joined topic has records."""
         program, formats = self._program, _connected(self._format)
-        cluster = program.cluster
+        cluster = program.running_cluster()
         changelogs = [program.log_topic(spec) for spec in self._stores if spec.source_topic is None]
         for keys in _samples(cluster, changelogs):
             if any(key.startswith(b'"') for key in keys):

@@ -65,13 +65,13 @@ class _KeyTypes:
         if self._decoders and self._names and (new or self._recorded_in != id(program.run.engine)):
             if program.topology.stores or program.topology.move_names:
                 entry = {self._entry: KEY_ENCODER.encode(list(self._names.values())).decode()}
-                note_meanings(program.cluster, program.name, entry, program.topology.inputs)
+                note_meanings(program.running_cluster(), program.name, entry, program.topology.inputs)
             self._recorded_in = id(program.run.engine)
 
     def decode(self, key: bytes) -> Any:
         if self._decoders is None:
             program = self._program.substitute or self._program
-            recorded = stored_entries(program.cluster, program.name).get(self._entry)
+            recorded = stored_entries(program.running_cluster(), program.name).get(self._entry)
             declared = Any if self._format.key_type is None else self._format.key_type()
             names = [name_of(declared)] if isinstance(declared, type) and declared is not Any else []
             self._decoders = _decoders(names if recorded is None else msgspec.json.decode(recorded))
