@@ -65,8 +65,9 @@ def summing(app, orders):
 
 @pytest.mark.parametrize("store", ["memory", "disk"])
 @pytest.mark.parametrize("before", [copying, counting])
-def test_a_new_store_is_computed_from_the_input(cluster, before, store, tmp_path):
-    options = {"store": store, "state_dir": tmp_path}
+def test_a_new_store_is_computed_from_the_input(cluster, before, store, tmp_path_factory):
+    # The files stay open until the cluster closes, and `tmp_path` may be deleted before that.
+    options = {"store": store, "state_dir": tmp_path_factory.mktemp("state")}
     run(cluster, copying, *{before} - {copying}, **options)
     send(cluster, "orders", LATER)
     app = version(cluster, copying, *{before} - {copying}, summing, **options)

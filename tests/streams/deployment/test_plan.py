@@ -12,6 +12,7 @@ from streamlog.errors import (
     ConfigError,
     NotEnoughReplicasError,
     StreamlogError,
+    StreamProcessingError,
     TopologyChangedError,
 )
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
@@ -195,15 +196,15 @@ def test_each_repartitioning_has_its_own_topic(cluster):
     assert sorted(record.key.decode() for record in read_records(cluster, "by-user")) == list(USERS)
 
 
-def test_rows_that_no_longer_fit_the_type_of_their_table_are_reported(cluster, caplog):
+def test_rows_that_no_longer_fit_the_type_of_their_table_stop_the_application(cluster):
     @dataclasses.dataclass
     class User:
         tier: str
 
     send(cluster, "users")
     run(cluster, lambda app, clicks: app.table("users", value="json"))
-    run(cluster, lambda app, clicks: app.table("users", value=User))
-    assert "'users'" in caplog.text and "tier" in caplog.text
+    with pytest.raises(StreamProcessingError, match=r"(?s)users.*tier"):
+        run(cluster, lambda app, clicks: app.table("users", value=User))
 
 
 # -- inputs and offsets --------------------------------------------------------------------------------------

@@ -192,7 +192,7 @@ def test_global_table_skips_failed_rows(cluster):
         "dead_letters": "bad",
     }
     assert with_countries(cluster, **options) == [b"Finland", b"Norway"]  # the empty key matches nothing
-    assert failed == [(b"se", b"{")]
+    assert failed == [(b"se", b"{"), (None, b'"nobody"')]
     assert len(cluster.topic("bad")[0].read()) == 0  # it would be written again at every start
 
 

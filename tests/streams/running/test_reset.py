@@ -65,7 +65,7 @@ def test_store_is_recomputed_without_output(cluster):
     app.run(stop_at_end=True)
     sums = Counter()
     for number in range(40):
-        sums[str(number % 3)] += number
+        sums[number % 3] += number
     assert dict(app.store("pages").items()) == sums
     assert dict(app.store("keys").items()) == {str(key): 8 for key in range(5)}
     assert not [topic for topic in cluster.topics if "reset" in topic]
@@ -160,7 +160,7 @@ def test_store_that_depends_on_others_is_recomputed_with_them():
         app = build(cluster, sum_(col))
         app.run(stop_at_end=True)
         totals = dict(app.store("totals").items())
-        assert totals == {str(page): sum(range(page, 41, 3)) for page in range(3)}
+        assert totals == {page: sum(range(page, 41, 3)) for page in range(3)}
         assert sum(value for _, value in app.store("by-parity").items()) == sum(totals.values())
 
 
@@ -178,4 +178,4 @@ def test_new_store_is_computed_from_all_processed_input(cluster):
     send(cluster, range(30, 33))
     app = build("old", "new")
     app.run(stop_at_end=True)
-    assert dict(app.store("new").items()) == dict(app.store("old").items()) == {"0": 11, "1": 11, "2": 11}
+    assert dict(app.store("new").items()) == dict(app.store("old").items()) == {0: 11, 1: 11, 2: 11}
