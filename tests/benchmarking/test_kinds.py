@@ -104,7 +104,7 @@ def test_sql_is_measured_up_to_its_last_query(script):
 
 def test_sql_reports_the_values_that_it_cannot_read():
     script = "CREATE STREAM orders (total INT); CREATE STREAM copies AS SELECT * FROM orders"
-    assert any("1 value became NULL" in note for note in measure(script, [*ORDERS[:6], b"{"]).notes)
+    assert any("skipped 1 record" in note for note in measure(script, [*ORDERS[:6], b"{"]).notes)
 
 
 @pytest.mark.parametrize(

@@ -120,11 +120,11 @@ def test_declaring_a_periodic_job_again_neither_duplicates_nor_postpones_it(jobs
 def test_declaration_that_was_delayed_does_not_repeat_an_occurrence(jobs, clock, monkeypatch):
     write = schedule.Writer.write
 
-    def write_late(writer, key, job):
-        write(writer, key, job)
+    def write_late(*arguments):
+        write(*arguments)
         clock.advance(601)
         assert run(jobs) == ["x"]
-        return write(writer, key, job)
+        return write(*arguments)
 
     monkeypatch.setattr(schedule.Writer, "write", write_late)
     jobs.schedule("jobs", "x", id="sync", every="10m")

@@ -270,12 +270,14 @@ def test_handle_stores_its_options_again_only_for_a_deleted_group(cluster):
     assert old.config.delivery_count_limit == 2
 
 
-def test_resend_warns_of_a_consumer_group_with_the_same_name(cluster, caplog):
+def test_resend_refuses_a_consumer_group_with_the_same_name(cluster):
     send(cluster, [0])
     cluster.consumer_group("workers", "jobs").run(id, stop_at_end=True)
     queue(cluster).run(lambda job: 1 / job.value, retries=0, dead_letters="dead", stop_at_end=True)
-    resend(cluster, "dead")
-    assert "both process the resent records" in caplog.text
+    with pytest.raises(errors.ConfigError, match="both the consumer group and the share group"):
+        resend(cluster, "dead")
+    resend(cluster, "dead", to="jobs")
+    assert len(list(cluster.topic("jobs").read())) == 2
 
 
 def test_status_of_scheduled_jobs_waits_for_a_new_leader():
