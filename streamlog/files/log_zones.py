@@ -1,5 +1,6 @@
 """The record headers with which the file source completes the times of log lines: their zone and date order.
 
+The zone's header also names the topic of the import, as in `Europe/Paris logs`.
 A machine whose local time is UTC adds no zone. A time without a zone and without that header is taken as written.
 """
 
@@ -34,6 +35,23 @@ def header_values(headers: Sequence[Headers] | None, name: str, count: int) -> l
     return values or [None] * count
 
 
+def zones_of(
+    topic: str, values: Sequence[bytes | None], headers: Sequence[Headers] | None
+) -> list[bytes | None]:
+    """Return the zone header of each record.
+
+    That of JSON counts only in the topic of the import. The results of a query inherit it, but are already in UTC.
+    """
+    zones = header_values(headers, ZONE_HEADER, len(values))
+    inherited = {zone for zone in set(zones) if zone and zone.partition(b" ")[2] != topic.encode()}
+    if not inherited:
+        return zones
+    pairs = zip(zones, values, strict=True)
+    return [
+        None if zone in inherited and (value or b"").lstrip()[:1] == b"{" else zone for zone, value in pairs
+    ]
+
+
 def local_zone() -> str | None:
     """Return the name of this process's time zone, or None if that is UTC."""
     return (
@@ -64,8 +82,9 @@ def _zone_name(setting: str | None, *offsets: int) -> str:
 
 def local_to_utc(local: datetime, zone: bytes, record_ms: int) -> datetime:
     """Convert a line's time. When daylight saving time ends, its record's timestamp selects one of the two hours."""
+    name = zone.partition(b" ")[0].decode()
     try:
-        second = to_utc(local.replace(fold=1), zone.decode()).replace(fold=0)
-        return second if 0 <= record_ms - epoch_ms(second) < _DELAY_MS_MAX else to_utc(local, zone.decode())
+        second = to_utc(local.replace(fold=1), name).replace(fold=0)
+        return second if 0 <= record_ms - epoch_ms(second) < _DELAY_MS_MAX else to_utc(local, name)
     except OverflowError:  # the first or last day of the calendar
         return local

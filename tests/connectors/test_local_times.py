@@ -39,6 +39,16 @@ def test_last_hour_of_a_log(cluster, tmp_path, pattern, zone, suffix):
     assert abs(local - datetime.now()).total_seconds() < 600
 
 
+def test_result_of_a_query_is_not_shifted_again(cluster, tmp_path):
+    lines = "2026-01-05 10:00:00 ERROR no reply", '{"time": "2026-01-05 10:00:00", "level": "ERROR"}'
+    (tmp_path / "a.log").write_text("".join(f"{line}\n" for line in lines))
+    cluster.create_topic("t", partitions=2)
+    copy(cluster, connectors.files(tmp_path / "a.log"))
+    cluster.sql("CREATE STREAM errors AS SELECT time, level FROM t")
+    for source in "errors", "TOPIC 'errors'":
+        assert [row.time.hour for row in cluster.sql(f"SELECT time FROM {source}")] == [15, 15]
+
+
 def test_line_that_was_stored_without_a_zone_stays_as_written(cluster):
     cluster.declare_topic("t", partitions=2).write(b"2026-01-05 10:00:00 ERROR no reply")
     [row] = cluster.sql("SELECT time, CONVERT_TZ(time, '-05:00', 'UTC') FROM t")

@@ -21,7 +21,7 @@ from streamlog.files.json_logs import LOG_FIELDS, log_field
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.files.log_lines import KINDS, is_continuation
 from streamlog.files.log_times import has_zone, needs_order, parse_timestamp
-from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, header_values, local_to_utc
+from streamlog.files.log_zones import ORDER_HEADER, header_values, local_to_utc, zones_of
 
 if TYPE_CHECKING:
     from streamlog.client.reading.log_layouts import TopicLayouts
@@ -140,7 +140,7 @@ class LogRecords:
 
     def _object_times(self, own: Sequence[Any], report: ReportAmbiguous) -> list[datetime | None]:
         objects = self.objects
-        zones = header_values(objects.headers, ZONE_HEADER, len(own))
+        zones = zones_of(objects.topic, objects.values or [], objects.headers)
         orders = header_values(objects.headers, ORDER_HEADER, len(own))
         record_times = objects.timestamps or [0] * len(own)
         days = {day: day_of(day * 86_400_000) for day in {time_ms // 86_400_000 for time_ms in record_times}}

@@ -550,8 +550,9 @@ class FileSource(Source):
         if options.holds_table(path) or is_data:
             return ()
         zone = local_zone()
+        topic = self.destination.topic if self.destination else ""
         stated = {
-            ZONE_HEADER: None if zone is None or may_be_container_log(head_of(file)) else zone,
+            ZONE_HEADER: None if zone is None or may_be_container_log(head_of(file)) else f"{zone} {topic}",
             ORDER_HEADER: options.csv.date_order,
         }
         return tuple((name, value.encode()) for name, value in stated.items() if value)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streamlog.errors import SqlError
 from streamlog.errors.schemas import as_mistake
-from streamlog.files.log_zones import ZONE_HEADER, header_values
+from streamlog.files.log_zones import zones_of
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
 
@@ -42,12 +42,12 @@ def shifts_time(query: syntax.Query, source: syntax.TableReference) -> bool:
 
 def check_not_converted(part: Columns) -> None:
     """Raise SqlError if the file source has stored a time zone with any of these records."""
-    if zone := next(filter(None, header_values(part.headers, ZONE_HEADER, 0)), None):
+    if zone := next(filter(None, zones_of(part.topic, part.values or [], part.headers)), None):
         raise as_mistake(
             SqlError(
-                f"time in topic {part.topic!r} is already converted from {zone.decode()} to UTC, so CONVERT_TZ would "
-                "shift it twice. Remove the call, or convert from 'UTC'. If the log has another zone, import it with "
-                "that zone in the environment variable TZ"
+                f"time in topic {part.topic!r} is already converted from {zone.split()[0].decode()} to UTC, so "
+                "CONVERT_TZ would shift it twice. Remove the call, or convert from 'UTC'. If the log has another zone, "
+                "import it with that zone in the environment variable TZ"
             )
         )
 

@@ -980,8 +980,10 @@ class TopicSource:
         original, part = part, self._self_contained(part)
         part = part if self.reading is None else self.reading.as_json(part)
         part = with_added_columns(part, self._added_columns)
-        if self.shifts_time and "time" in map(str.lower, names):
-            check_not_converted(part)
+        if self.shifts_time and not self.is_declared:
+            times = (self.columns[name] for name in names if name.lower() == "time")
+            if any(type.name == "TIMESTAMP" for type in times):  # A string is still as it was written.
+                check_not_converted(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
