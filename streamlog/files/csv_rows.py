@@ -62,7 +62,10 @@ def split_rows(
 
 def split_cells(rows: Sequence[str], delimiter: str) -> tuple[list[list[str]], set[int]]:
     """Return the cells of each row, and the indexes of the rows that are malformed. Those ignore their quotes."""
-    csv.field_size_limit(max(csv.field_size_limit(), ROW_BYTES_MAX))  # a reader has no limit of its own
+    if (
+        longest := max(map(len, rows), default=0)
+    ) > csv.field_size_limit():  # the whole process has one limit
+        csv.field_size_limit(max(longest, ROW_BYTES_MAX))
     with suppress(csv.Error):
         table = list(csv.reader(rows, delimiter=delimiter, skipinitialspace=True, strict=True))
         if len(table) == len(rows):

@@ -148,14 +148,13 @@ def test_topic_of_a_missing_table_is_reported_until_it_is_deleted(cluster, url, 
     assert not warned()
 
 
-def test_remedy_for_an_export_needs_no_declaration(cluster, url, tmp_path):
+def test_export_omits_deleted_rows_without_a_declaration(cluster, url, tmp_path):
     connect(cluster, url, table="t")
     run(url, "DELETE FROM t WHERE id = 1")
     connect(cluster, url, table="t")
     connect(cluster, "t", tmp_path / "out.csv", "export")
-    (warning,) = pitfalls.take()
-    assert "CREATE" not in warning
-    assert len(list(cluster.sql(warning.split('"')[1].replace("name", "t")))) == 1
+    assert (tmp_path / "out.csv").read_text().splitlines() == ["id,c,n,u", "2,a,6,2"]
+    assert not warned()
 
 
 def test_newest_record_is_found_before_many_tombstones(cluster):
