@@ -1,7 +1,8 @@
 """Find the records whose key also appears in another partition, as after `add_partitions` or a new key schema.
 
 Partitions are read in no particular order, so an older record of such a key can arrive after a newer one.
-Timestamps decide between them, as in `client.reading.latest`.
+Timestamps decide between them, as in `client.reading.latest`. After a restart, and for the partitions of other
+workers, `running.newer_records` supplies the records that this worker has not written.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from streamlog.record import Record
 KEYS_MAX: Final = 100_000
 """The number of keys in memory. Further ones are in a `KeyIndex`, which is slower."""
 
-_Latest = dict[tuple[str, bytes], tuple[int, int]]
-"""The partition and timestamp of the latest record, by topic and key."""
+_Latest = dict[tuple[str, bytes], tuple[int, int, int]]
+"""The partition, timestamp and offset of the latest record, by topic and key."""
 
 
 class MovedKeys:
-    """The origin of the latest written record, for each key of a topic with several partitions."""
+    """The origin of the latest known record, for each key of a topic with several partitions."""
 
     def __init__(self) -> None:
         self._written: _Latest = {}
@@ -42,8 +43,8 @@ class MovedKeys:
             latest = self._pending.get(key) or self._written.get(key)
             if latest and latest[0] != record.partition and record.timestamp < latest[1]:
                 outdated.add(id(record))
-            else:
-                self._pending[key] = record.partition, record.timestamp
+            elif not (latest and latest[0] == record.partition and record.offset < latest[2]):
+                self._pending[key] = record.partition, record.timestamp, record.offset
         if others:
             self._index = self._index or KeyIndex()
             for at, known, is_later in self._index.add([entry for _, entry in others]):

@@ -446,6 +446,11 @@ class SqlSink(Sink):
         fields = target.by_column({name: name for name in entry.fields or ()})
         return [fields[name] for name in target.keys] if fields.keys() >= set(target.keys) else None
 
+    def note_newer_records(self, batches: Iterator[list[Record]]) -> None:
+        for records in batches:
+            self._moved_keys.find(records)
+            self._moved_keys.on_written()
+
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         self._write(records, positions, may_wait=False)
 

@@ -151,6 +151,9 @@ class Sink:
         """Yield the keyed records that would replace an earlier one, each with advice. See `may_replace_events`."""
         return iter(())
 
+    def note_newer_records(self, batches: Iterator[list[Record]]) -> None:
+        """Inspect the records that the next batch must not overwrite. They are read on demand by `NewerRecords`."""
+
     def has_rows(self, places: list[str]) -> bool:
         """Return whether the target has rows from these places."""
         return False

@@ -37,9 +37,10 @@ from streamlog.client.services.sql_exports import SqlExport, sql_export
 from streamlog.client.services.timelines import Timelines
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.key_forms import KeyForms
+from streamlog.connectors.running.newer_records import NewerRecords
 from streamlog.connectors.running.recreated_topics import RecreatedTopics
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
-from streamlog.connectors.running.replaced_rows import ReplacedRows, is_table, row_id
+from streamlog.connectors.running.replaced_rows import ReplacedRows, has_keys, is_table, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, MissingColumnsError, Sink
 from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
@@ -118,6 +119,7 @@ class SinkConnector(Connector):
         self._recreated = RecreatedTopics(self, self._sink, self._positions, self._has_started)
         self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
         self._replaced_rows = ReplacedRows(cluster, self._sink, self._records)
+        self._newer = NewerRecords(cluster, self._records)
         self._sink.is_table = partial(is_table, cluster)
         readings = SinkReadings(cluster, name, self._has_started)
         self._conversion = SinkConversion(
@@ -456,6 +458,7 @@ class SinkConnector(Connector):
         """
         self._has_new_members = True
         self._is_retryable = False
+        self._newer = NewerRecords(self.cluster, self._records)
         gone = set(partitions)
         self._batch = [record for record in self._batch if (record.topic, record.partition) not in gone]
 
@@ -504,6 +507,8 @@ class SinkConnector(Connector):
         partitions = [TopicPartition(*place) for place in dict.fromkeys(map(_partition_of, records))]
         positions = self._positions.offer(self._consumer, partitions)
         self._replaced_rows.check(made, originals)
+        if self._sink.has_partitions and has_keys(made):
+            self._sink.note_newer_records(self._newer.find(self._consumer, records))
         while True:
             try:
                 needed = self._sink.select(made, originals, positions)
