@@ -7,6 +7,7 @@ from decimal import Decimal
 import pytest
 
 import streamlog
+from streamlog.errors import SqlError
 from streamlog.files.column_types import native_headers
 
 
@@ -73,16 +74,32 @@ def test_stream_joins_a_captured_table(cluster):
     assert rows(cluster, "SELECT m, n FROM j") == [(n, n) for n in range(6)]
 
 
-def test_tables_that_share_a_topic_are_selected_by_name(cluster, caplog):
+def test_tables_that_share_a_topic_are_selected_by_name(cluster):
     send(cluster, "shop", *(({"__table": name, "id": 1}, {"n": name}) for name in ("a", "sales.b")))
-    for name in "abc":
+    for name in "ab":
         cluster.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, n STRING) WITH (kafka_topic='shop')")
     join = "SELECT a.id, a.n AS x, b.n AS y FROM a JOIN b ON a.id = b.id"
     cluster.sql(f"CREATE TABLE j AS {join}")
     assert rows(cluster, "SELECT * FROM j") == rows(cluster, join) == [(1, "a", "sales.b")]
-    assert "table-mixes-sources" not in caplog.text
-    rows(cluster, "SELECT * FROM c")
-    assert "table-mixes-sources" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "statement", [None, "SELECT * FROM c WHERE id = 1", "CREATE TABLE v AS SELECT * FROM c"]
+)
+def test_table_that_would_mix_captured_tables_is_rejected(cluster, statement):
+    create = (
+        "CREATE OR REPLACE TABLE c ({}id INT PRIMARY KEY, n STRING) WITH (kafka_topic='shop', partitions=2)"
+    )
+    if statement:  # It is declared before the capture starts.
+        cluster.sql(create.format(""))
+    send(cluster, "shop", *(({"__table": name, "id": 1}, {"n": name}) for name in "ab"))
+    with pytest.raises(SqlError, match=r"other names: a, b.* __table STRING PRIMARY KEY"):
+        cluster.sql(statement or create.format(""))
+    cluster.sql(create.format("__table STRING PRIMARY KEY, "))
+    cluster.sql("CREATE TABLE v AS SELECT * FROM c")
+    assert (
+        rows(cluster, "SELECT * FROM c") == rows(cluster, "SELECT * FROM v") == [("a", 1, "a"), ("b", 1, "b")]
+    )
 
 
 def test_key_column_with_another_name_has_the_whole_key(cluster):

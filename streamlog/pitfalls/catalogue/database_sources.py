@@ -23,11 +23,6 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Delete the topic if you no longer need those rows. A renamed table is imported under its new name.",
     ),
     Pitfall(
-        "table-mixes-sources",
-        "A SQL table reads a topic that several captured tables share, and none of them has its name.",
-        "Name it after one of them, or capture them with `topic_per_table=True`.",
-    ),
-    Pitfall(
         "import-blocks-writers",
         "A very large SQLite table is imported from a database without WAL, whose writers may time out meanwhile.",
         "Run `PRAGMA journal_mode=WAL` in the database once.",

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from streamlog import pitfalls
+from streamlog.errors import SqlError
 
 TABLE: Final = "__table"
 _TABLE_START: Final = b'{"__table":"'
@@ -89,7 +89,11 @@ def are_of_one_table(keys: Iterable[bytes]) -> bool:
 def selected_table(
     name: str, columns: Sequence[str], batches: Iterable[Sequence[bytes | None]]
 ) -> str | None:
-    """Return the `table_of` the keys that a declaration reads, or None if it reads all keys as they are."""
+    """Return the `table_of` the keys that a declaration reads, or None if it reads all keys as they are.
+
+    Raises:
+        SqlError: The keys name several tables, and none is called `name`.
+    """
     if TABLE in map(str.lower, columns):
         return None
     tables: set[str] = set()
@@ -101,6 +105,9 @@ def selected_table(
     if matches or "" in tables:
         return min(sorted(matches), key=len, default="")
     if tables:
-        message = f"it reads the rows of all tables in its topic, including {', '.join(sorted(tables))}"
-        pitfalls.warn("table-mixes-sources", f"table {name}", message, count=0)
+        raise SqlError(
+            f"the topic of table {name} is shared by captured tables with other names: {', '.join(sorted(tables))}. "
+            f"Name it after one of them, or add the column {TABLE} STRING PRIMARY KEY to read the rows of all",
+            is_mistake=True,
+        )
     return None

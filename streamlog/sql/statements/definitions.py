@@ -99,6 +99,8 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     ):
         message = f"no record of {known.topic} has a key, so it is not a table: write CREATE STREAM, and GROUP BY the key"
         raise error_at(text, made.at, made.width, message)
+    if known.kind == "TABLE" and known.columns is not None:
+        context.planner.topic(known.topic, known).captured_table()  # raises if it would mix several tables
     context.catalogue.put(made.name, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
