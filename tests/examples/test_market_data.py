@@ -103,14 +103,15 @@ def test_files_without_a_symbol_are_distinguished_by_path(example: ModuleType, t
 
 
 @pytest.mark.parametrize(
-    ("content", "message"),
-    [(b"\x1f\x8b\x08\x00", "is truncated"), (b"price\n" + b"x" * 200_000, "field larger than")],
+    ("name", "message"),
+    [("t.csv.gz", "is truncated"), ("gzip.csv", "compressed data"), ("long.csv", "field larger than")],
 )
 def test_unreadable_file_is_reported(
-    example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str], content: bytes, message: str
+    example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str, message: str
 ) -> None:
-    (tmp_path / "t.csv").write_bytes(content)
-    assert example.main([str(tmp_path / "t.csv")]) == 1
+    long_row = b"x" * (csv.field_size_limit() + 1)  # an earlier import may have raised the limit
+    (tmp_path / name).write_bytes(b"price\n" + long_row if name == "long.csv" else b"\x1f\x8b\x08\x00")
+    assert example.main([str(tmp_path / name)]) == 1
     assert message in capsys.readouterr().err
 
 

@@ -160,7 +160,7 @@ def through_arrow(description, batches, rng):
 
 
 def through_sink(description, batches, rng):
-    described = described_records.DescribedRecords(description, False)
+    described = described_records.DescribedRecords(description)
     results = []
     for values in batches:
         described.check_batch(records := [Record("t", value=value) for value in values])

@@ -135,6 +135,14 @@ def import_all(cluster):
     return expected
 
 
+def as_read(row, topic, reader):
+    """Return a row as a reader gives it. SQL's rows have declared UUIDs as objects, and the others as strings."""
+    if reader not in ("pull", "push") or topic.startswith("import_"):
+        return row
+    names = ("reference", "key") if topic.endswith("_uuid") else ("reference",)
+    return row | {name: UUID(row[name]) for name in names}
+
+
 def test_each_type_from_each_writer_to_each_reader(tmp_path, monkeypatch):
     pytest.importorskip("pyarrow")
     monkeypatch.chdir(tmp_path)
@@ -149,7 +157,7 @@ def test_each_type_from_each_writer_to_each_reader(tmp_path, monkeypatch):
     differences = [
         f"{topic} to {reader}: {name} is {row.get(name)!r}, not {value!r}"
         for (topic, reader), (row,) in found.items()
-        for name, value in expected[topic].items()
+        for name, value in as_read(expected[topic], topic, reader).items()
         if row.get(name) != value or type(row.get(name)) is not type(value)
     ]
     differences += done.stderr.decode().splitlines()
