@@ -228,8 +228,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         """
 
         def change(rows: RowBatch, results: list[Any]) -> RowBatch:
-            if with_key and stream.key_format.base.is_compared:
-                self.key_format.check_copies(rows, results)
             return with_new_keys(rows, written_keys(results), self.key_format)
 
         stream = self._column_step(
@@ -286,6 +284,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                     rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
                 if originals is not values:
                     rows = _with_changes(rows, values, originals, self.value_format)
+                if with_key and key_format is not None and key_format.base.is_compared:
+                    self.key_format.check_copies(rows, results)
                 if key_format is not None and key_format.numbers is not None:
                     key_format.numbers.check(results)
                 return change(rows, results if quotes is None else quotes.applied(results))

@@ -76,10 +76,12 @@ def declare_owner(scene, key):
 @cells(route=REKEYED, key=COMPUTED_KEYS, is_persistent=MODES)
 def test_computed_key_is_found(scene, route, key, is_persistent):
     write_output(scene, key, route)
-    assert answer(scene, "SELECT key FROM results", False) == sorted(map(text, key.values))
-    assert answer(scene, "SELECT n AS a FROM results WHERE key = ?", is_persistent, text(key.values[1])) == [
-        1
-    ]
+    expected = sorted(map(text, key.values))
+    if key.type is Decimal and route in (REKEYED["table"], REKEYED["window_values"]):
+        expected = ["100.01", "20", "9.5"]  # A store compares these keys, so equal numbers have one spelling.
+    assert answer(scene, "SELECT key FROM results", False) == expected
+    query = "SELECT n AS a FROM results WHERE key = ?"
+    assert answer(scene, query, is_persistent, text(key.values[1])) == [1]
 
 
 @cells(route=REKEYED, key=KEYS, is_persistent=MODES)
@@ -139,6 +141,7 @@ def test_query_that_is_older_than_the_first_record(scene, warned, route, key):
     if route is REKEYED["function"] and key.type is not str:
         with pytest.raises(SqlError, match="with JSON's quotes"):
             scene.sql("SELECT a FROM answers")
+        assert all("query answers has failed" in message for message in warned.take())
         scene.sql("DROP STREAM answers DELETE TOPIC")
         assert answer(scene, JOIN, True) == [1]
     else:

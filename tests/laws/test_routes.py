@@ -336,6 +336,7 @@ def test_answer_is_the_same_for_any_class(scene, kind, is_persistent, field):
 @cells(
     untyped={
         "generic_decimal": (UNTYPED["generic"], FIELDS["decimal"]),
+        "generic_aware": (UNTYPED["generic"], FIELDS["aware"]),
         "attrs_decimal": (UNTYPED["attrs"], FIELDS["decimal"]),
         "attrs_aware": (UNTYPED["attrs"], FIELDS["aware"]),
         "duration": (dataclass, FIELDS["duration"]),
@@ -348,16 +349,12 @@ def test_answer_is_the_same_for_any_class(scene, kind, is_persistent, field):
     },
     is_persistent=MODES,
 )
-def test_field_that_sql_reads_as_text_is_ordered_rightly_or_warns(
-    scene, warned, untyped, query, is_persistent
-):
+def test_field_that_sql_reads_as_text_is_ordered_by_value(scene, untyped, query, is_persistent):
     kind, field = untyped
     scene.fill(kind(field.type), field.values)
     if is_persistent:
         scene.sql(f"CREATE TABLE answer AS {query}")
-    rows = scene.cluster.sql("SELECT n FROM answer" if is_persistent else query)
-    lowest = [row.n for row in rows]
-    assert [*rows.warnings, *warned.take()] or lowest == [0]
+    assert [row[0] for row in scene.sql("SELECT n FROM answer" if is_persistent else query)] == [0]
 
 
 @cells(
@@ -514,12 +511,11 @@ def test_computed_key_has_the_type_of_its_format(scene, key, detail):
 
 
 @cells(key=only(KEYS, "uuid", "date", "int"), detail=SELECTORS)
-def test_computed_key_without_a_format_is_text_with_a_warning(scene, warned, key, detail):
+def test_computed_key_without_a_format_keeps_its_type(scene, key, detail):
     scene.fill(dataclass(key.type), key.values)
     scene.declare_target(int, key.type)
     seen, _ = keys_in_function(scene, detail)
-    assert seen == [msgspec.json.encode(value).decode() for value in key.values]
-    assert "format=" in "".join(warned.take())
+    assert typed(seen) == typed(key.values)
 
 
 @cells(key=KEYS, detail=SELECTORS)

@@ -34,8 +34,9 @@ def imported(cluster, topic, history, key, reader):
     cluster.declare_topic(topic, partitions=2)
     Path(topic).mkdir()
     for day, column in enumerate(files):
-        rows = [f"{100 * day + number},{cell}\n" for number, cell in enumerate(column or ["a"] * 60)]
-        Path(topic, f"{day}.csv").write_text("".join(["id,x\n" if column else "id,y\n", *rows]))
+        header, ends = ("id,y,x\n", [f",{cell}" for cell in column]) if column else ("id,y\n", [""] * 60)
+        rows = [f"{100 * day + number},a{end}\n" for number, end in enumerate(ends)]
+        Path(topic, f"{day}.csv").write_text("".join([header, *rows]))
         with connectors.Worker(cluster) as worker:
             worker.source(
                 topic, connectors.files(topic, format="csv", complete=True, append=True, key=key), to=topic

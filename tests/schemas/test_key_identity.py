@@ -292,13 +292,13 @@ def test_join_of_ids_in_headers_and_prefixes_is_an_error_with_a_remedy(cluster, 
     assert keys_in(cluster, "out", "schema") == set(NAMES)
 
 
-def test_ids_in_headers_and_prefixes_of_one_topic_cause_a_warning(cluster, caplog):
+def test_ids_in_headers_and_prefixes_of_one_topic_are_rejected(cluster):
     app = Streams(cluster, "site")
     write(cluster, "clicks", IN_HEADER, [(name, 1) for name in NAMES])
     named(cluster, app, "clicks", IN_PREFIX).group_by_key().count().to("out")
-    app.run(stop_at_end=True)
-    assert caplog.text.count("both in headers and in prefixes") == 1
-    assert keys_in(cluster, "out", "schema") == set(NAMES)
+    with pytest.raises(ConfigError, match="both in headers and in prefixes"):
+        app.run(stop_at_end=True)
+    assert "out" not in cluster.topics or not keys_in(cluster, "out", None)
 
 
 def test_converted_keys_lose_the_header_of_their_schema(cluster):

@@ -114,7 +114,7 @@ def test_sinks_get_fields_with_the_types_of_the_schema(cluster, tmp_path):
         )
     assert (
         tmp_path / "orders.jsonl"
-    ).read_text() == f'{{"id":{BIG},"total":0.10,"placed":"2026-01-05T10:00:00Z"}}\n'
+    ).read_text() == f'{{"key":"k","id":{BIG},"total":0.10,"placed":"2026-01-05T10:00:00Z"}}\n'
     (file,) = (tmp_path / "lake").rglob("*.parquet")
     assert pyarrow.parquet.read_table(file, columns=["key", *value]).to_pylist() == [{"key": "k", **value}]
     database = sqlite3.connect(tmp_path / "shop.db")
@@ -123,11 +123,12 @@ def test_sinks_get_fields_with_the_types_of_the_schema(cluster, tmp_path):
     assert (received, read(cluster, "letters", None)) == (records(cluster, "orders"), [corrupt] * 3)
 
 
-def test_kafka_connect_sink_may_name_the_converters_of_the_registry(caplog):
+def test_kafka_connect_sink_may_name_the_converters_of_the_registry():
     config = {"connector.class": "FileStreamSink", "topics": "orders", "file": "orders.jsonl"}
     converter = "io.confluent.connect.avro.AvroConverter"
+    url = "http://registry.invalid"
     (step,) = steps_of(
-        "copy", {**config, "value.converter": converter, "value.converter.schema.registry.url": "unused"}
+        "copy", {**config, "value.converter": converter, "value.converter.schema.registry.url": url}
     )
     assert step.options["format"] == "jsonl"
-    assert "value.converter.schema.registry.url is ignored" in caplog.text
+    assert step.options["schema_registry_url"] == url

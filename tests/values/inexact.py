@@ -46,7 +46,6 @@ AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
 SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
 FAR_TIMES = Stored(2**63 - 1), Stored(-(2**63))
 DATABASES = "sqlite postgresql mariadb"
-SPELLING = "Equal numbers of different types or scales"
 
 # fmt: off
 INEXACT = [
@@ -63,9 +62,5 @@ INEXACT = [
     Inexact("non_finite wide_decimal", "mariadb", "text", "has become text"),
     Inexact("null", DATABASES, "rejected", "has no value for", lost=(None,)),
     Inexact("string bytes", "search", "rejected", "a document ID must have", "avro_bare json_schema_bare", ("", b"")),
-    Inexact("int_to_double decimal", "streams_state", "spelling", SPELLING, AVRO),
-    Inexact("decimal", "streams_state", "spelling", SPELLING, JSON_SCHEMA),
-    Inexact("wide_decimal", "streams_output streams_state", "text", "whose decimals are strings", JSON_SCHEMA),
-    Inexact("decimal wide_decimal", "streams_state persistent_groups", "spelling", SPELLING, "protobuf"),
 ]
 # fmt: on

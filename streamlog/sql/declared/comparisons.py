@@ -18,7 +18,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.declared.names import CONSTANTS, Names, function_name
 from streamlog.sql.declared.record_keys import as_read, check_windows
-from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, TIMES, UUID
+from streamlog.sql.declared.traits import DECIMAL, DURATION, NUMBER, ORDERED, PLAIN, TIMES, UUID, Traits
 from streamlog.sql.functions import comparable_forms as forms
 from streamlog.sql.parsing.tree_transforms import columns_in
 from streamlog.sql.typedefs import Parameters, SqlValue
@@ -65,7 +65,10 @@ class Comparisons:
 
     def sort_key(self, node: syntax.Expression) -> syntax.Expression:
         """Return the expression by which the values of another are ordered, which may be the same object."""
-        kind = self._names.traits(node).kind
+        traits = self._names.traits(node)
+        if traits.is_text_time:
+            return self._applied(forms.TIME_ORDER, node)
+        kind = traits.kind
         return self._applied(_ORDER_FUNCTIONS[kind], node) if kind in ORDERED else self._as_number(node)
 
     def _as_number(self, node: syntax.Expression) -> syntax.Expression:
@@ -126,6 +129,8 @@ class Comparisons:
 
     def _compared(self, operands: Operands, is_equality: bool = True) -> Operands:
         operands = self._with_keys_as_read(operands) if is_equality else operands
+        if not is_equality and all(self._names.traits(operand).is_text_time for operand in operands):
+            return list(map(self.sort_key, operands))  # a comparison with a constant already parses the times
         may_be_join = is_equality and sum(any(columns_in(operand)) for operand in operands) > 1
         if not may_be_join:
             operands = list(map(self._as_number, operands))
@@ -220,15 +225,22 @@ class Comparisons:
         first, *rest = arguments
         traits = self._names.traits(first)
         if name in ("GREATEST", "LEAST"):
-            if any(self._names.traits(argument).kind in ORDERED for argument in arguments):
-                return tuple(self._applied(forms.WITH_ORDER, argument) for argument in arguments)
+            if function := _ordering(*map(self._names.traits, arguments)):
+                return tuple(self._applied(function, argument) for argument in arguments)
         elif name == "TOPK" and isinstance(first, syntax.MakeStruct):
-            if traits.fields.get(forms.SORT_FIELD, PLAIN).kind in ORDERED:
+            if function := _ordering(traits.fields.get(forms.SORT_FIELD, PLAIN)):
                 fields = dict(first.fields)
-                fields[forms.SORT_FIELD] = self._applied(forms.WITH_ORDER, fields[forms.SORT_FIELD])
+                fields[forms.SORT_FIELD] = self._applied(function, fields[forms.SORT_FIELD])
                 return replace(first, fields=tuple(fields.items())), *rest
         elif name in _SELECT_AMONG_ROWS or name in _SELECT_AMONG_ELEMENTS:
             compared = traits if name in _SELECT_AMONG_ROWS else traits.element or PLAIN
-            if compared.kind in ORDERED:
-                return self._applied(forms.WITH_ORDER, first), *rest
+            if function := _ordering(compared):
+                return self._applied(function, first), *rest
         return None
+
+
+def _ordering(*compared: Traits) -> str | None:
+    """Return the function that puts a sort key before some values, or None if they need none."""
+    if all(traits.is_text_time for traits in compared):
+        return forms.WITH_TIME_ORDER
+    return forms.WITH_ORDER if any(traits.kind in ORDERED for traits in compared) else None

@@ -10,7 +10,7 @@ import msgspec
 from streamlog.sql import syntax
 from streamlog.sql.declared.traits import PLAIN, Traits, common_traits
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.comparable_forms import WITH_ORDER, WITHOUT_ORDER
+from streamlog.sql.functions.comparable_forms import WITH_ORDER, WITH_TIME_ORDER, WITHOUT_ORDER
 from streamlog.sql.functions.registry import built_in_name, is_function
 from streamlog.sql.parsing.tree_transforms import columns_in
 
@@ -19,6 +19,7 @@ _LIKE_FIRST: Final = (
     "MIN", "MAX", "MODE", "PERCENTILE_DISC", "ARG_MAX", "ARG_MIN", "EARLIEST_BY_OFFSET", "LATEST_BY_OFFSET", "LAG",
     "LEAD", "FIRST_VALUE", "LAST_VALUE", "NTH_VALUE", "NULLIF", "AS_VALUE", "ARRAY_SORT", "ARRAY_DISTINCT",
     "ARRAY_REMOVE", "ARRAY_EXCEPT", "ARRAY_INTERSECT", "SLICE", "FILTER", "MAP_VALUES", WITH_ORDER, WITHOUT_ORDER,
+    WITH_TIME_ORDER,
 )  # fmt: skip
 _LIKE_ALL: Final = ("COALESCE", "IFNULL", "GREATEST", "LEAST", "ARRAY_CONCAT", "ARRAY_UNION", "MAP_UNION")
 _ARRAY_OF_FIRST: Final = ("COLLECT_LIST", "COLLECT_SET", "TOPK", "TOPKDISTINCT")

@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.types import UNKNOWN
@@ -36,6 +37,8 @@ class Traits(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     fields: dict[str, Traits] = {}
     stays_text: bool = False
     """Whether a SELECT returns the string, although it is compared by value."""
+    is_text_time: bool = False
+    """Whether it is a time that SQL reads as a string, whose order would depend on its UTC offset."""
 
     def __bool__(self) -> bool:
         return bool(self.kind or self.element or any(self.fields.values()))
@@ -97,6 +100,30 @@ def output_traits(source: TopicSource, shape: TypeShape) -> Traits:
     if shape.kind in ("long", "double"):  # SQL reads a number without fields as its text
         return _row_traits(source, PLAIN, Traits(DECIMAL, stays_text=True))
     return _row_traits(source, PLAIN, traits_of_shape(shape, is_untyped=True))
+
+
+def with_inferred_traits(source: TopicSource, row: Traits, is_pull: bool) -> Traits:
+    """Add the traits of the times that are strings, and of the decimal keys that an application has computed."""
+    columns = dict(row.fields)
+    # A persistent query recognizes its event time by name, in OVER and in the bounds of a join.
+    event_time = "" if is_pull or source.event_time is None else source.event_time.column.upper()
+    for name, traits in row.fields.items():
+        type = source.columns.get(name)
+        if traits.has_times and type and not type.contains("TIMESTAMP") and name.upper() != event_time:
+            columns[name] = _with_text_times(traits)
+    key = source.output_types and source.output_types.key
+    if key and key.kind == DECIMAL:
+        columns |= dict.fromkeys(filter(source.key_column, source.columns), Traits(DECIMAL, stays_text=True))
+    return replace(row, fields=columns) or PLAIN
+
+
+def _with_text_times(traits: Traits) -> Traits:
+    return replace(
+        traits,
+        is_text_time=traits.kind == "timestamp",
+        element=traits.element and _with_text_times(traits.element),
+        fields={name: _with_text_times(field) for name, field in traits.fields.items()},
+    )
 
 
 def _row_traits(source: TopicSource, key: Traits, value: Traits) -> Traits:

@@ -1,4 +1,4 @@
-"""Internal functions that turn UUIDs, durations and decimals into strings which compare as their values do.
+"""Internal functions that turn UUIDs, durations, decimals and times into strings which compare as their values do.
 
     6F9619FF8B864011B42D00C04FC964FF    6f9619ff-8b86-4011-b42d-00c04fc964ff
     PT9S, 9.0                           p50000009
@@ -11,7 +11,7 @@ not change.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Context, Decimal
 from functools import lru_cache
@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from streamlog.sql.conversions import MISREAD, report_nulls
 from streamlog.sql.functions.signatures import Definitions, first_type
+from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import DECIMAL, STRING, UNKNOWN, SqlType
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.numbers import EXACT, is_exact
@@ -28,8 +29,10 @@ TEXT_AS_UUID: Final = "AS UUID"
 """The same conversion as `DECLARED_UUID`, for the other side of a comparison."""
 DECIMAL_ORDER: Final = "DECIMAL ORDER"
 DURATION_ORDER: Final = "DURATION ORDER"
+TIME_ORDER: Final = "TIME ORDER"
 AS_NUMBER: Final = "AS NUMBER"
 WITH_ORDER: Final = "WITH ORDER"
+WITH_TIME_ORDER: Final = "WITH TIME ORDER"
 WITHOUT_ORDER: Final = "WITHOUT ORDER"
 RAW_QUOTIENT: Final = "RAW QUOTIENT"
 """A quotient within a key that has `KeyForms.has_raw_numbers`."""
@@ -133,11 +136,24 @@ def order_key(value: SqlValue) -> str | None:
     return key or "a"
 
 
-def _with_order(value: SqlValue) -> SqlValue:
-    """Put the `order_key` before a value, so that a function such as MAX can select among the results."""
+def _time_key(value: SqlValue) -> str | None:
+    """Return a time in UTC, as a string. Other values are reported, and come first."""
+    try:
+        return None if value is None else to_timestamp(value).isoformat(timespec="microseconds")
+    except (ValueError, TypeError, OverflowError):
+        report_nulls(f"{MISREAD}a comparison of declared times", 1, value)
+        return "0"
+
+
+def _with_order(key: Callable[[SqlValue], str | None], value: SqlValue) -> SqlValue:
+    """Put a sort key before a value, so that a function such as MAX can select among the results."""
     if isinstance(value, list):
-        return list(map(_with_order, value))
-    return None if value is None else f"{order_key(value)} {type(value).__name__} {value}"
+        return [_with_order(key, item) for item in value]
+    return None if value is None else f"{key(value)} {type(value).__name__} {value}"
+
+
+def _with_order_type(types: Sequence[SqlType]) -> SqlType:
+    return UNKNOWN if types[0].is_number else types[0]
 
 
 def _without_order(value: SqlValue) -> SqlValue:
@@ -170,7 +186,9 @@ INTERNAL: Final[Definitions] = {
     DECIMAL_ORDER: (order_key, _decimal_order_type),
     DURATION_ORDER: (order_key, _duration_order_type),
     AS_NUMBER: (_as_number, lambda types: types[0] if types[0].is_number else UNKNOWN),
-    WITH_ORDER: (_with_order, lambda types: UNKNOWN if types[0].is_number else types[0]),
+    TIME_ORDER: (_time_key, STRING),
+    WITH_ORDER: (lambda value: _with_order(order_key, value), _with_order_type),
+    WITH_TIME_ORDER: (lambda value: _with_order(_time_key, value), _with_order_type),
     WITHOUT_ORDER: (_without_order, first_type),
     RAW_QUOTIENT: (_raw_quotient, DECIMAL),
 }

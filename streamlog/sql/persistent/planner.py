@@ -405,7 +405,7 @@ class Planner:
     ) -> Continuous:
         if (before := use.before) is not None:
             before.check_version()
-        nodes = sources_of(query)
+        written, nodes = query, sources_of(query)
         is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
         # A stored query keeps its planner, and the simple one has no use for ORDER BY.
         ignores_order = before is not None and before.rules == KSQLDB and text == before.query
@@ -430,6 +430,8 @@ class Planner:
         query = _with_integer_division(query) if options.is_earlier else query
         self._prepare(text, query, sources, before)
         traits = StatementTraits(self._catalogue, None if use.is_new else before)
+        if before is not None and before.query and fingerprint(query_of(before)) == fingerprint(written):
+            traits.keep_order_of(before)
         query = traits.rewritten(
             query,
             lambda node: by_name[node.name.upper()].source,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
@@ -20,7 +20,7 @@ from confluent_kafka.admin import (
 import streamlog
 from streamlog import Streams, col, pitfalls
 from streamlog.client.services.internals import producers_of
-from streamlog.errors import TopicAuthorizationError
+from streamlog.errors import TopicAuthorizationError, TopologyChangedError
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.main_loop import opened
@@ -144,7 +144,11 @@ def test_processes_that_start_together_agree_although_their_samples_differ(serve
     first, second = (shop.app(cluster).program for cluster in connections)
     Copartitioning(first, first.cluster)
     shop.write("crc32", "murmur2")
-    Copartitioning(second, second.cluster)
+    # Without the steps, the second process must stop, because the first may be about to join the group.
+    with (
+        nullcontext() if moves else pytest.raises(TopologyChangedError, match="place their keys differently")
+    ):
+        Copartitioning(second, second.cluster)
     assert first.topology.move_names == second.topology.move_names
     assert len(first.topology.move_names) == moves
 

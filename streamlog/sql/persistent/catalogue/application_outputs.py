@@ -24,7 +24,7 @@ from streamlog.sql.functions.types import STRING, TEMPORAL
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.described import ScalarValues
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-from streamlog.sql.persistent.catalogue.keys import QUOTED, KeyLayout
+from streamlog.sql.persistent.catalogue.keys import EITHER, QUOTED, KeyLayout
 from streamlog.sql.typedefs import Column
 from streamlog.values.keys import text_of, unquoted, windowed_text_of
 from streamlog.values.output_types import OutputTypes
@@ -45,10 +45,10 @@ def apply_output_types(
     keys = source.key_layout or _TEXT_KEYS
     has_text_keys = keys.format == "PLAIN" and [type for _, type in keys.columns] == [STRING]
     has_text_keys = has_text_keys and not source.has_registered_keys
-    if source.has_value_format and not has_text_keys:
+    if source.has_value_format and not has_text_keys and keys.format != EITHER:
         return
     if stored is None:
-        types = _decided(source, output_types_of(source.cluster, source.name))
+        types = _decided(source, output_types_of(source.cluster, source.name), has_text_keys)
     elif isinstance(decision := stored.found.get(source.name + OUTPUT_TYPES), str):
         types = msgspec.json.decode(decision, type=OutputTypes)
     else:
@@ -63,9 +63,9 @@ def apply_output_types(
         source.use_entire_values(decoder)
 
 
-def _decided(source: TopicSource, written: OutputTypes) -> OutputTypes:
+def _decided(source: TopicSource, written: OutputTypes, has_text_keys: bool) -> OutputTypes:
     """Replace the unknown types by what the records show. They stay unknown if there are no records."""
-    key = written.key
+    key = written.key if has_text_keys or written.key != ANY else None
     if key == ANY and (keys := source.first_stored("key")):
         key = _JSON_STRING if _are_quoted(keys) else None
     value = written.value

@@ -11,12 +11,14 @@ from streamlog.client.declarations.descriptions import description_of
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.declared.rewriting import with_declared_values
-from streamlog.sql.declared.traits import PLAIN, Traits, described_traits, output_traits
+from streamlog.sql.declared.traits import PLAIN, Traits, described_traits, output_traits, with_inferred_traits
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
 from streamlog.sql.typedefs import Parameters
 
 _TRAITS: Final = " traits"
 """The key of `CatalogueEntry.found` for a query's result. After a name, it is the key for that source."""
+_INFERS_TRAITS: Final = " infers traits"
+"""The key that marks a query whose state depends on `with_inferred_traits`. Other stored queries compare the text."""
 
 
 class StatementTraits:
@@ -33,6 +35,11 @@ class StatementTraits:
         self._stored = stored
         self.found: dict[str, str] = {}
         self.result = PLAIN
+        self._may_infer = stored is None or _INFERS_TRAITS in stored.found
+
+    def keep_order_of(self, entry: CatalogueEntry) -> None:
+        """Compare values as a stored query does, so that repeating its statement keeps its state."""
+        self._may_infer = _INFERS_TRAITS in entry.found
 
     def rewritten(
         self,
@@ -47,7 +54,11 @@ class StatementTraits:
 
         def source_of(reference: syntax.TableReference) -> tuple[TopicSource, Traits]:
             topic = topic_of(reference)
-            return topic, self.of_source(reference.name, topic)
+            traits = self.of_source(reference.name, topic)
+            if self._may_infer and (inferred := with_inferred_traits(topic, traits, is_pull)) != traits:
+                self.found[_INFERS_TRAITS] = "true"
+                return topic, inferred
+            return topic, traits
 
         query, self.result = with_declared_values(
             query,
