@@ -112,7 +112,7 @@ class OutputCheck:
         try:
             task.faults.limits.check_times(self.topic, [max(task.wall_ms, *rows.timestamps)])
         except InvalidTimestampError as error:
-            is_in_batch = task.committed_ms < rows.newest_ms <= task.stream_ms
+            is_in_batch = task.committed_ms < rows.newest_ms <= max(task.stream_ms, task.batch_ms)
             if is_in_batch and all(topic in self._topology.inputs for topic in task.plan.sources):
                 raise  # the engine retries with fewer records, and applies the policy to that one
             # The record is already part of the state, or of a partial aggregate, so the results are valid.

@@ -112,6 +112,7 @@ class Task:
         wall_ms: The wall-clock time of the current batch.
         stream_ms: The highest event time that has been read.
         committed_ms: The same before the current batch.
+        batch_ms: The highest event time in the current batch, including those that do not advance stream time.
         ceiling_ms: The highest timestamp of the current batch that may advance stream time.
         first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
         contexts: The state that a step shares with the other tasks of the process. The step chooses its type.
@@ -150,7 +151,7 @@ class Task:
         self.origin = BatchOrigin(())
         self.time = TaskTime(timing, plan)
         self.wall_ms = 0
-        self.stream_ms = self.committed_ms = -1
+        self.stream_ms = self.committed_ms = self.batch_ms = -1
         self.ceiling_ms = UNLIMITED
         self.first_ms: int | None = None
         self.last_order = 0
@@ -375,6 +376,7 @@ class Task:
             time.catch_up()
 
     def _run_batch(self, given: dict[Node, RowBatch]) -> None:
+        self.batch_ms = max((rows.newest_ms for rows in given.values()), default=-1)
         for rows in given.values():
             self.stream_ms = max(self.stream_ms, min(rows.newest_ms, self.ceiling_ms))
             self.last_order = max(self.last_order, rows.order[-1])

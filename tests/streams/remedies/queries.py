@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
 from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
 from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
-from streamlog.connectors import resend
+from streamlog.connectors import Worker, resend, tables
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from tests.streams.remedies.applications import future_ms
@@ -532,3 +534,32 @@ def record_without_a_time(shop):
     shop.error(shop.sql, "CREATE STREAM timed WITH (timestamp='at'); SELECT rowtime FROM timed")
     shop.sql("CREATE STREAM untimed WITH (kafka_topic='timed')")
     assert list(shop.sql("SELECT at FROM untimed WHERE at IS NOT NULL")) == [(START,)]
+
+
+@follows("To shorten that, set a GRACE PERIOD")
+def final_results_wait_for_a_day(shop):
+    waiting = HOURS.replace(", GRACE PERIOD 0 SECONDS", "")
+    shop.messages.append(shop.sql(f"CREATE {SALES}; CREATE TABLE totals {waiting} EMIT FINAL").message)
+    assert not list(shop.sql("SELECT * FROM totals"))
+    shop.sql(f"CREATE OR REPLACE TABLE totals {HOURS} EMIT FINAL; SELECT * FROM totals")
+    assert {key: row["n"] for key, row in latest(shop.cluster, "totals").items()} == hourly(shop.sales[:8])
+
+
+@follows("no longer have the column")
+def imported_column_renamed(shop, tmp_path):
+    def migrate(script):
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+            database.executescript(script)
+        with Worker(shop.cluster) as worker:
+            worker.source("import", tables(f"sqlite:///{tmp_path}/shop.db", "stock"), to="stock")
+            worker.run(stop_at_end=True)
+
+    view = "CREATE OR REPLACE TABLE totals AS SELECT kind AS id, SUM({}) AS n FROM stock GROUP BY kind"
+    migrate(
+        "CREATE TABLE stock (k INTEGER PRIMARY KEY, kind TEXT, n INT); INSERT INTO stock VALUES (1, 'a', 5)"
+    )
+    shop.sql(f"{view.format('n')}; SELECT * FROM totals")
+    migrate("ALTER TABLE stock RENAME n TO m; INSERT INTO stock VALUES (2, 'a', 6)")
+    shop.error(shop.sql, "SELECT * FROM totals")
+    shop.sql(view.format("COALESCE(m, n)"))
+    shop.check_table({"a": 11})
