@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from streamlog.backends.local.opening import open as open_cluster
 from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX
-from streamlog.streams.app import Streams
+from streamlog.streams.app import HookedStreams, Streams
 from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import known_manifest, store_changes
 from streamlog.streams.deployment.manifest import MANIFEST, Manifest, read_recorded
@@ -306,7 +306,8 @@ class _Step:
         with open_cluster(":memory:", sync="off", runtime=runtime_of(self._cluster), **options) as scratch:
             for topic in {*program.outputs, *self._skipped}.intersection(self._cluster.topics):
                 scratch.create_topic(topic, len(self._cluster.topic(topic)))
-            app = Streams(scratch, program.name, on_error=self._conversion.on_error)
+            app = HookedStreams(scratch, program.name, None, exactly_once=True)  # with SQL's rules for NULL
+            app.program.options = replace(app.program.options, on_error=self._conversion.on_error)
             steps = _from_stored_rows(program, self._parts.tables)
             for node in (node for node in program.topology.nodes if node in steps):
                 if node.store is not None and node.store.name in self._roots:
