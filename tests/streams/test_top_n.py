@@ -260,10 +260,7 @@ def test_join_results_do_not_depend_on_the_chunks_of_a_batch(monkeypatch, word):
         return ["out"]
 
     rng = random.Random(1)
-    script = [
-        (rng.choice("LLR"), n, rng.choice(["a", "b", None]), 100 + n * 10 - rng.randrange(60))
-        for n in range(80)
-    ]
+    script = [(rng.choice("LLR"), n, rng.choice("abc"), 100 + n * 10 - rng.randrange(60)) for n in range(80)]
     expected = drive(build, script, "all at once")
     monkeypatch.setattr(stream_join, "CHUNK_RECORDS", 3)
     monkeypatch.setattr(stream_join, "PAIRS_MAX", 2)

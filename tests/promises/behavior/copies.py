@@ -34,8 +34,6 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
         key="ann",
         timestamp=START_MS,
     )
-    if round_number == 1:
-        customers.write(shop.customer(1), key=shop.CUSTOMER_IDS[0], timestamp=START_MS)
     topics, received = (orders, customers, transfers), []
     with connectors.Worker(cluster) as worker:
         worker.sink("function", lambda records: received.extend(records), payments)
@@ -57,7 +55,27 @@ def sinks(cluster: Cluster, round_number: int) -> Results:
         if HAS_ARROW:
             table = pyarrow.parquet.read_table(name)
             yield f"{name} Parquet types", {column.name: str(column.type) for column in table.schema}
-            yield f"{name} Parquet rows", table.to_pylist()
+            yield f"{name} parquet", table.to_pylist()
+    if round_number == 1:
+        customers.write(shop.customer(1), key=shop.CUSTOMER_IDS[0], timestamp=START_MS)
+        yield from export_update(cluster)
+
+
+def export_update(cluster: Cluster) -> Results:
+    """Run each sink of the table alone, because a failure would stop the worker's other connectors."""
+    targets = {"sql": connectors.sql("sqlite:///customers.db")}
+    targets |= {suffix: connectors.file(f"customers.{suffix}", format=suffix) for suffix in ("csv", "jsonl")}
+    if HAS_ARROW:
+        targets["parquet"] = connectors.parquet("customers/")
+    for kind, target in targets.items():
+        with connectors.Worker(cluster) as worker:
+            worker.sink(f"customers-{kind}", target, "customers")
+            yield f"update {kind}", outcome(worker.run, stop_at_end=True)
+    yield "updated sql", execute("customers.db", "SELECT * FROM customers")
+    for suffix in ("csv", "jsonl"):
+        yield f"updated {suffix}", Path(f"customers.{suffix}").read_text(encoding="utf-8").splitlines()
+    if HAS_ARROW:
+        yield "updated parquet", pyarrow.parquet.read_table("customers").to_pylist()
 
 
 def sources(cluster: Cluster, round_number: int) -> Results:
