@@ -48,6 +48,11 @@ def test_registered_string_key_with_a_control_character_is_not_reported_as_binar
         check(bench, [sample for sample in SAMPLES if sample.type == "nul_character"], "sqlite")
 
 
+def test_decimal_that_a_stream_reads_from_a_string_is_written_as_one(tmp_path):
+    with bench_in(tmp_path) as bench:
+        check(bench, [sample for sample in SAMPLES if sample.type == "wide_decimal"], "streams_output")
+
+
 def test_manual_has_each_error_and_warning():
     manual = (Path(__file__).parents[2] / "docs" / "schema-types.md").read_text()
     assert [entry for entry in INEXACT if f"| `{entry.message}` |" not in manual] == []

@@ -6,6 +6,7 @@ A schema without `$schema` follows draft 7, as in Confluent's registry.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
 from functools import cached_property, partial
 from typing import Any, Final
 
@@ -165,11 +166,38 @@ class JsonSchema(Parsed, Codec):
             raise Misfit(f"{error.message:.300}", *error.absolute_path)
 
     def encode(self, value: Any) -> bytes:
-        data = _encode(value)
+        data = _encode(self._with_text_decimals(value, self.root) if self._has_decimals else value)
         if b"null" in data:
             reject_non_finite(value)
         self.check(_decode(data))
         return data
+
+    @cached_property
+    def _has_decimals(self) -> bool:
+        return self.shape.contains("decimal")
+
+    def _with_text_decimals(self, value: Any, node: Any) -> Any:
+        """Convert a `Decimal` to a string where the schema has one. Streams read such strings as `Decimal`."""
+        if not isinstance(value, (Decimal, list, dict)):
+            return value
+        choices = self._alternatives(node)
+        if isinstance(value, Decimal):
+            is_text = any(each.get("format") == "decimal" for each in choices)
+            return (
+                str(value)
+                if is_text and all(each.get("type") in ("string", "null") for each in choices)
+                else value
+            )
+        if isinstance(value, list):
+            items = next((each["items"] for each in choices if "items" in each), None)
+            return [self._with_text_decimals(item, items) for item in value]
+        properties = {name: child for each in choices for name, child in each.get("properties", {}).items()}
+        other = next(
+            (each["additionalProperties"] for each in choices if "additionalProperties" in each), None
+        )
+        return {
+            name: self._with_text_decimals(item, properties.get(name, other)) for name, item in value.items()
+        }
 
     def decode(self, data: bytes, start: int) -> Any:
         return self._decode(data[start:])
