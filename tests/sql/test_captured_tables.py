@@ -130,13 +130,14 @@ def test_undeclared_topic_has_the_types_of_the_table(cluster):
 
 
 @pytest.mark.parametrize("type", ["INT", "STRING"])
-def test_query_created_before_the_first_rows_reports_their_keys(cluster, type):
+def test_query_created_before_the_first_rows_stops_at_their_keys(cluster, type):
     cluster.sql(f"CREATE TABLE t (id {type} PRIMARY KEY, n INT) WITH (partitions=2)")
     cluster.sql(f"CREATE STREAM s (id {type} KEY, m INT) WITH (partitions=2)")
-    cluster.sql("CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id")
+    create = "CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id"
+    cluster.sql(create)
     send(cluster, "t", ({"id": 1}, {"n": 1}))
-    result = cluster.sql("SELECT * FROM j")
-    assert (
-        not list(result)
-        and "DROP the query with DELETE TOPIC and create it again" in result.warnings[0].message
-    )
+    send(cluster, "s", (b"1", {"m": 2}))
+    with pytest.raises(SqlError, match="DROP the query with DELETE TOPIC and create it again"):
+        cluster.sql("SELECT * FROM j")
+    cluster.sql(f"DROP STREAM j DELETE TOPIC; {create}")
+    assert rows(cluster, "SELECT m, n FROM j") == [(2, 1)]
