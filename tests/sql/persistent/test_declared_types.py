@@ -84,8 +84,8 @@ QUERIES = {
     "sequences": """TABLE AS SELECT key, LATEST_BY_OFFSET(paid) AS last, COLLECT_LIST(at) AS times,
         COLLECT_SET(lines) AS lines, EARLIEST_BY_OFFSET(data) AS data FROM sales GROUP BY key""",
     "time_groups": "TABLE WITH (key_in_value=true) AS SELECT at, COUNT(*) AS n FROM sales GROUP BY at",
-    "group_values": """TABLE AS SELECT cost * 2 AS cost, day + 1 AS day, at, LEN(data) AS size FROM (SELECT
-        cost, day, at, data FROM sales GROUP BY cost, day, at, data)""",
+    "group_values": """TABLE AS SELECT CAST(cost * 2 AS DECIMAL(8, 2)) AS cost, day + 1 AS day, at, LEN(data) AS size
+        FROM (SELECT cost, day, at, data FROM sales GROUP BY cost, day, at, data)""",
 }  # fmt: skip
 
 
@@ -120,6 +120,18 @@ def test_result_equals_that_of_the_pull_query_after_a_restart(tmp_path, form, so
     times = re.findall(rb'\d\d:(\d\d):\d\d[.\d]*(.*?)"', b"".join(record.value or b"" for record in records))
     assert set(times) - {(b"00", b"")} == {(b"30", b"Z")}
     assert not any(re.search(rb":00[.\d]*[Z+]", record.key or b"") for record in records)
+
+
+def test_equal_decimals_are_one_group_without_trailing_zeros():
+    with streamlog.open(":memory:") as cluster:
+        lines = cluster.declare_topic("t", value=Line, partitions=2)
+        for price in ("85.50", "85.500"):
+            lines.write(Line(Decimal(price), datetime(2026, 1, 1)))
+        groups = "SELECT price, COUNT(*) AS n FROM t GROUP BY price"
+        cluster.sql(f"CREATE TABLE v AS SELECT price, price * 2 AS twice, n FROM ({groups})")
+        assert list(map(repr, cluster.sql("SELECT * FROM v"))) == [
+            "Row(price=Decimal('85.5'), twice=Decimal('171.0'), n=2)"
+        ]
 
 
 def test_zone_does_not_select_one_of_two_ambiguous_local_times():
