@@ -71,11 +71,10 @@ def sql_source(cluster: Cluster, topic: str) -> str:
 
     A stream with the topic's name is used for its declared columns. A table would hide replaced records.
     """
-    for kind in ("STREAMS", "TABLES"):
-        for row in cluster.sql(f"SHOW {kind}", read_only=True):
-            if row.name.upper() == topic.upper() and (kind == "TABLES" or row.topic != topic):
-                return f"TOPIC '{topic}'"
-    return f'"{topic}"'
+    for row in cluster.sql("SHOW STREAMS", read_only=True):
+        if row.name.upper() == topic.upper() and row.topic == topic:
+            return f'"{topic}"'
+    return f"TOPIC '{topic}'"
 
 
 class Scanner:
@@ -260,7 +259,7 @@ class Scanner:
         if self._key_condition is None and self._with_key is not None:
             position = "rowpartition = {} AND rowoffset = {}".format(*self._with_key)
             with suppress(SqlError):
-                for key, text in self._sql("rowkey, CAST(rowkey AS STRING)", position):
+                for key, text in self._sql("rowkey, TRY_CAST(rowkey AS STRING)", position):
                     self._key_condition = _equals_key(key, text)
         return self._key_condition
 
