@@ -146,4 +146,6 @@ def test_live_result_equals_the_batch_answer(tmp_path, warned, seeds, is_sql):
         f"{raised / len(seeds):.1%} of the histories raised, and {set_aside / records:.2%} of the records were set aside"
     )
     assert raised <= 0.2 * len(seeds) and set_aside <= 0.02 * records
-    assert not [message for message in warned.take() if "late-records" not in message]
+    # The application reports the records that it sets aside, and so does a SELECT from a query's result.
+    notices = "late-records", "they are in result-late"
+    assert not [message for message in warned.take() if not any(notice in message for notice in notices)]

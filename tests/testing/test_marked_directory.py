@@ -65,7 +65,8 @@ def test_front_page_shop_survives_its_leader(streamlog_path, tmp_path, monkeypat
         monkeypatch.chdir(directory)
         with warnings_as_errors(), streamlog.open("streamlog-data", shared=True) as cluster:
             for name in programs:
-                if not name.startswith("test_"):
+                # `checkout.py` calls `transact`, which needs a cluster with one broker.
+                if not name.startswith("test_") and name != "checkout.py":
                     runpy.run_path(str(tmp_path / name), run_name="__main__")
                 if name == "place.py":
                     after_placing(cluster)

@@ -14,34 +14,23 @@ AT = datetime(2024, 1, 1, 8, tzinfo=timezone.utc)
 
 
 @pytest.mark.parametrize("is_each_a_batch", [False, True])
-@pytest.mark.parametrize("keys", [(AT, AT.astimezone(EAST)), ((1, AT.astimezone(EAST)), (1, AT)), (1, True)])
-def test_groups_do_not_depend_on_batches(caplog, keys, is_each_a_batch):
+@pytest.mark.parametrize(
+    ("keys", "counts"),
+    [
+        ((AT, AT.astimezone(EAST)), [2]),
+        (((1, AT.astimezone(EAST)), (1, AT)), [2]),
+        (([-0.0], [0.0]), [2]),
+        ((1, True), [1, 1]),
+    ],
+)
+def test_groups_do_not_depend_on_batches(keys, counts, is_each_a_batch):
     app = Streams(":memory:", "app")
     app.stream("t", value="json").group_by(keys.__getitem__).count("n")
     with TopologyDriver(app, partitions={"t": 2}) as driver:
         for index in (0, 1):
             driver.send("t", index, key="k", run=is_each_a_batch)
         driver.run()
-        assert [count for _, count in driver.store("n").items()] == [1, 1]
-    assert caplog.text.count("different keys") == 1
-
-
-@pytest.mark.parametrize("step", ["rekey", "distinct", "foreign", "global"])
-@pytest.mark.parametrize(("key", "warnings"), [(AT.astimezone(EAST), 1), ([-0.0], 1), ((AT, 0.0), 0)])
-def test_step_warns_about_an_offset_or_a_negative_zero(cluster, caplog, step, key, warnings):
-    cluster.create_topic("r", partitions=2)
-    send(cluster, "json", 1)
-    app = Streams(cluster, "app")
-    if step == "foreign":
-        app.table("t", value="json").join(app.table("r", value="json"), on=lambda _: key).to("out")
-    elif step == "global":
-        app.stream("t", value="json").join(app.global_table("r", value="json"), key=lambda _: key).to("out")
-    elif step == "distinct":
-        app.stream("t", value="json").distinct(lambda _: key, within="1h").to("out")
-    else:
-        app.stream("t", value="json").rekey(lambda _: key).to("out")
-    app.run(stop_at_end=True)
-    assert caplog.text.count("different keys") == warnings
+        assert [count for _, count in driver.store("n").items()] == counts
 
 
 def test_bytes_differ_from_their_base64_in_a_pull_query(cluster):

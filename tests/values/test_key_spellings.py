@@ -2,7 +2,7 @@
 
 import json
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
 from math import inf, nan
@@ -97,18 +97,19 @@ class Customer:
 
 @pytest.mark.parametrize("step", ["group_by", "rekey"])
 @pytest.mark.parametrize(
-    ("keys", "warnings"),
+    ("keys", "stops"),
     [
-        ([{"id": 1}, Customer(1)], 1),
-        ([("a", {"of": {"id": 1}}), ("a", {"of": Customer(1)})], 1),
-        ([Customer(1, "us"), Customer(1)], 0),
-        ([{"id": 1}, {"id": 1, "region": "eu"}], 0),
+        ([{"id": 1}, Customer(1)], True),
+        ([("a", {"of": {"id": 1}}), ("a", {"of": Customer(1)})], True),
+        ([Customer(1, "us"), Customer(1)], False),
+        ([{"id": 1}, {"id": 1, "region": "eu"}], False),
     ],
 )
-def test_aggregation_warns_if_stored_keys_lack_a_default(cluster, caplog, step, keys, warnings):
+def test_aggregation_stops_if_stored_keys_lack_a_default(cluster, step, keys, stops):
     # A store is sampled when its partition first gets a row, so there are keys for both partitions.
-    count_in_two_runs(cluster, step, [[(number, key) for number in range(8)] for key in keys])
-    assert caplog.text.count("include Customer.region") == warnings
+    error = pytest.raises(streamlog.errors.TopologyChangedError, match=r"without the field Customer\.region")
+    with error if stops else nullcontext():
+        count_in_two_runs(cluster, step, [[(number, key) for number in range(8)] for key in keys])
 
 
 @pytest.mark.parametrize(("column", "warnings"), [("price", 1), ("code", 1), ("number", 0)])

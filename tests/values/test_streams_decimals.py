@@ -30,10 +30,10 @@ def test_table_filter_keeps_the_bytes_of_its_rows(cluster, condition):
     assert values_in(cluster, "out") == [kept, None]
 
 
-@pytest.mark.parametrize(("format", "warnings"), [("schema", 1), (serde.json_schema(Order), 0)])
-def test_streams_warns_about_decimals_that_it_reads_as_text(cluster, caplog, format, warnings):
+@pytest.mark.parametrize("format", ["schema", serde.json_schema(Order)])
+def test_streams_computes_with_decimals_that_are_stored_as_strings(cluster, format):
     send(cluster, serde.json_schema(Order), Order(Decimal("9.50")))
     app = Streams(cluster, "app")
     app.stream("t", value=format).map(col.price * 3).to("out")
     app.run(stop_at_end=True)
-    assert caplog.text.count("whose decimals are strings") == warnings
+    assert [record.value for record in cluster.topic("out").read()] == [b'"28.50"']
