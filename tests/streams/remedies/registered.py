@@ -94,3 +94,16 @@ def subject_denied(shop, caplog):
         subject = quoted(caplog.text, r"because (\S+)")
         registry.overrides.clear()
         assert total() == 3 and subject in shop.cluster.schemas.subjects() and not warned()
+
+
+@follows("To round it, use CAST")
+def decimal_would_be_rounded(shop):
+    cents = {"type": "bytes", "logicalType": "decimal", "precision": 8, "scale": 2}
+    write(shop, {"price": Decimal("1.00")}, values=serde.avro(record(field("price", cents))))
+    shop.sql("CREATE STREAM t WITH (value_format='AVRO')")
+    shop.sql("CREATE STREAM s (price DECIMAL(8, 3)); INSERT INTO s VALUES (1.236)")
+    insert = "INSERT INTO t WITH (on_error='raise', on_change='accept') SELECT {} FROM s; SELECT price FROM t"
+    shop.error(shop.sql, insert.format("price"))
+    shop.sql("TERMINATE ALL")
+    rows = shop.sql(insert.format("CAST(price AS DECIMAL(8, 2)) AS price"))
+    assert sorted(row.price for row in rows) == [Decimal("1.00"), Decimal("1.24")]
