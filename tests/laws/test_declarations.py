@@ -495,7 +495,7 @@ def test_readers_without_the_class_get_what_it_writes(cluster, field):
     topic.write(cls(x=value))
     if HAS_ARROW:
         assert topic.to_arrow().column("x").to_pylist() == [cell]
-    assert cluster.sql("SELECT x FROM items")[0].x == (NOON.replace(tzinfo=None) if cell is NOON else cell)
+    assert cluster.sql("SELECT x FROM items")[0].x == (value if annotation is timedelta else cell)
     [(stored,)] = exported(cluster, topic, "x")
     assert "12:00" in stored if cell is NOON else stored == cell
 
@@ -515,7 +515,7 @@ def test_aliases_methods_and_computed_fields(cluster):
 
     declare(cluster, Parcel).write(Parcel(grams=250, sent=NOON), key="k")
     [row] = cluster.sql("SELECT * FROM items")
-    assert (row.weight, row.sent, row.price) == (250, NOON.replace(tzinfo=None), Decimal("2.5"))
+    assert (row.weight, row.sent, row.price) == (250, NOON, Decimal("2.5"))
     assert row.grams == 250
 
 
