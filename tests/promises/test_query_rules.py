@@ -97,7 +97,13 @@ def results_without_upgrade():
         create_sources(cluster)
         send_round(cluster, 0)
         for name in names:
-            cluster.sql(f"CREATE {STATEMENTS[name]}; SELECT * FROM {name}")
+            # A stored query keeps these semantics, in which NULL has no group.
+            try:
+                cluster.sql("CREATE " + STATEMENTS[name].replace(" AS ", " WITH (semantics='ksqldb') AS ", 1))
+            except SqlError as error:
+                assert "is not available for this query" in str(error)
+                cluster.sql(f"CREATE {STATEMENTS[name]}")
+            cluster.sql(f"SELECT * FROM {name}")
         cluster.sql.stop()
         send_round(cluster, 1)
         send_round(cluster, 2)
