@@ -57,7 +57,6 @@ MAY_USE_BYTECODE = {
     "streams/rows/async_calls.py",
     "streams/rows/event_time.py",
     "streams/rows/inspection.py",
-    "streams/steps/processor.py",
     "values/bytecode.py",
     "values/defaults.py",
 }

@@ -7,16 +7,16 @@ A machine whose local time is UTC adds no zone. A time without a zone and withou
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime, timezone
 from functools import lru_cache
 from itertools import groupby
 from typing import Final
 from zoneinfo import ZoneInfo, available_timezones
 
 from streamlog.record import Headers
+from streamlog.values.calendars import DAY_MS
 from streamlog.values.times import epoch_ms
 from streamlog.values.zones import to_utc
 
@@ -52,20 +52,21 @@ def zones_of(
     ]
 
 
-def local_zone() -> str | None:
+def local_zone(now_ms: int) -> str | None:
     """Return the name of this process's time zone, or None if that is UTC."""
-    return (
-        _zone_name(os.environ.get("TZ"), time.timezone, time.altzone)
-        if time.timezone or time.altzone
-        else None
-    )
+    today = now_ms // DAY_MS * 86_400
+    offsets = _local_time(today).utcoffset(), _local_time(today - 182 * 86_400).utcoffset()
+    return _zone_name(os.environ.get("TZ"), today, offsets) if any(offsets) else None
+
+
+def _local_time(seconds: int) -> datetime:
+    return datetime.fromtimestamp(seconds, timezone.utc).astimezone()
 
 
 @lru_cache(1)
-def _zone_name(setting: str | None, *offsets: int) -> str:
+def _zone_name(setting: str | None, now: int, offsets: object) -> str:
     """Find a zone with the local offsets. Windows, a copied /etc/localtime and a rule in TZ do not name one."""
-    now = int(time.time())
-    local = {at: time.localtime(at).tm_gmtoff for at in range(now, now - _COMPARED_DAYS * 86_400, -86_400)}
+    local = {at: _local_time(at).utcoffset() for at in range(now, now - _COMPARED_DAYS * 86_400, -86_400)}
 
     def candidates() -> Iterator[str]:
         yield (setting or os.path.realpath("/etc/localtime")).lstrip(":").rpartition("zoneinfo/")[2]
@@ -75,9 +76,9 @@ def _zone_name(setting: str | None, *offsets: int) -> str:
     for name in candidates():
         with suppress(KeyError, ValueError, OSError):
             zone = ZoneInfo(name)
-            if all(datetime.fromtimestamp(at, zone).utcoffset() == timedelta(0, local[at]) for at in local):
+            if all(datetime.fromtimestamp(at, zone).utcoffset() == local[at] for at in local):
                 return name
-    return time.strftime("%z")
+    return _local_time(now).strftime("%z")
 
 
 def local_to_utc(local: datetime, zone: bytes, record_ms: int) -> datetime:

@@ -252,10 +252,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         with_key: bool = False,
         key_format: Format | None = None,
     ) -> Stream[Any, Any]:
-        column = ColumnFunction(
-            of_key_and_value(given, kind, key_decoder(self.key_format)) if with_key else given,
-            kind,
-        )
+        function = of_key_and_value(given, kind, key_decoder(self.key_format)) if with_key else given
+        column = ColumnFunction(function, kind)
         check_concurrency(concurrency, kind)
         overlapping = None
         if concurrency > 1 and not column.is_pure:

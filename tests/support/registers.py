@@ -57,7 +57,7 @@ def declare(cluster, replicas):
 def without_condition():
     """Make leaders accept every update. A negative offset marks a batch that only claims its key."""
     return mock.patch.object(
-        row_updates, "is_row_unchanged", lambda turn, draft, condition: condition.read_offset >= 0
+        row_updates, "is_row_unchanged", lambda turn, draft, leader_epoch, offset, keys: offset >= 0
     )
 
 

@@ -549,7 +549,7 @@ class FileSource(Source):
         is_data = options.holds_data(path) and not (options.line_time or options.csv.date_order)
         if options.holds_table(path) or is_data:
             return ()
-        zone = local_zone()
+        zone = local_zone(self._clock.wall_ms())
         topic = self.destination.topic if self.destination else ""
         stated = {
             ZONE_HEADER: None if zone is None or may_be_container_log(head_of(file)) else f"{zone} {topic}",

@@ -208,7 +208,7 @@ class Inference:
         if self.is_log:
             for name in (name for name in reader.omitted if name not in OVERRIDABLE):
                 named = next((other for other in (*own, *rare) if other.lower() == name), name)
-                own.setdefault(named, rare.pop(named, None) or LOG_TYPES.get(name, UNKNOWN))
+                own.setdefault(named, rare.pop(named, LOG_TYPES.get(name, UNKNOWN)))
             own, rare = ({name: self._in_log(name, some[name]) for name in some} for some in (own, rare))
         if self._format is None and fields:
             return JsonLogValues(own, rare, self._layouts, reader, has_cell_types, self.is_log)

@@ -23,7 +23,11 @@ if TYPE_CHECKING:
     from streamlog.streams.running.runnable import RunnableProgram
     from streamlog.streams.tasks.resent_records import ResentRecords
 
-REPLACED_ROWS: Final = {**WINDOWED_CHANGELOG, "min.compaction.lag.ms": str(2**62)}
+REPLACED_ROWS: Final = {
+    **WINDOWED_CHANGELOG,
+    "min.compaction.lag.ms": str(2**62),
+    "max.compaction.lag.ms": str(2**63 - 1),  # the cluster's default may be below the minimum
+}
 """Only a vacuum compacts the topic; see `tasks/replaced_rows.py`."""
 
 
