@@ -430,7 +430,7 @@ class Planner:
         query = _with_integer_division(query) if options.is_earlier else query
         self._prepare(text, query, sources, before)
         traits = StatementTraits(self._catalogue, None if use.is_new else before)
-        if before is not None and before.query and fingerprint(query_of(before)) == fingerprint(written):
+        if before is not None and before.query and _repeats(written, query_of(before)):
             traits.keep_order_of(before)
         query = traits.rewritten(
             query,
@@ -727,6 +727,13 @@ def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Que
         return node if node is None or node.grace_ms is not None else replace(node, grace_ms=grace_ms)
 
     return replace(query, window=with_default(query.window), joins=tuple(map(with_default, query.joins)))
+
+
+def _repeats(query: syntax.Query, stored: syntax.Query) -> bool:
+    """Return whether a query equals a stored one, which has the columns that a `*` was expanded to."""
+    if any(isinstance(item.expression, syntax.Star) for item in query.select):
+        query = replace(query, select=stored.select)
+    return fingerprint(query) == fingerprint(stored)
 
 
 def query_of(entry: CatalogueEntry) -> syntax.Query:
