@@ -16,8 +16,10 @@ ARCHIVES = [path for program in PROGRAMS for path in sorted(FOLDER.glob(f"*/beha
 
 UP_TO_0_4_0 = {"1fc93dee", "2b51ac24", "6f77554a", "9121895d", "ade8dc3c", "f7d9e60a"}
 # A query of these releases keeps the types of its columns.
-KEPT_TYPES = {
-    r", tzinfo=datetime\.timezone\.utc": "",
+KEPT_TYPES = {r", tzinfo=datetime\.timezone\.utc": ""}
+# These also stored UUIDs and durations as strings.
+WITH_STRINGS = {"1fc93dee", "6f77554a", "f7d9e60a"}
+KEPT_STRINGS = {
     r"text_for_uuid=UUID\(('.*?')\)": lambda match: f"text_for_uuid={match[1].upper()}",
     r"UUID\(('.*?')\)": r"\1",
     r"datetime\.timedelta\(seconds=(\d+)\)": r"'PT\1S'",
@@ -49,12 +51,12 @@ KEPT_KEYS = {
 FILES = ("csv", "jsonl", "parquet")
 
 
-def as_continued(program, results):
+def as_continued(release, program, results):
     """Change the results of a new program into those of one that a release up to 0.4.0 has started."""
-    results = dict(results)
+    results, types = dict(results), KEPT_TYPES | (KEPT_STRINGS if release in WITH_STRINGS else {})
     for name, lines in results.items():
         if program in ("sql-aggregates", "sql-joins") or name == "copied":
-            for pattern, replacement in KEPT_TYPES.items():
+            for pattern, replacement in types.items():
                 lines = [re.sub(pattern, replacement, line) for line in lines]
         if name.endswith(" jsonl"):  # Only a new export has the keys.
             lines = [re.sub(r'^\{"key":"[^"]*",', "{", line) for line in lines]
@@ -85,7 +87,7 @@ def test_program_continues_in_the_directory_of_a_release(archive, tmp_path, monk
         # It stored neither nullability nor enum values, so these classes cannot be told from unchanged ones.
         expected = expected | {name: ["accepted"] for name in ("required", "fewer_choices", "to_enum")}
     if archive.parents[1].name in UP_TO_0_4_0:
-        expected = as_continued(archive.stem, expected)
+        expected = as_continued(archive.parents[1].name, archive.stem, expected)
     assert found == expected
 
 

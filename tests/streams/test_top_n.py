@@ -15,6 +15,7 @@ from streamlog.streams import Streams, col, session, tumbling
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.steps.joins import stream_join
 from streamlog.testing.topology import TopologyDriver
+from streamlog.values.keys import NULL_KEY
 from tests.streams.driving import WAYS, drive, last_values
 
 EVERY_WAY = pytest.mark.parametrize(("way", "partitions"), list(zip(WAYS, (1, 4, 1, 4, 1), strict=True)))
@@ -43,7 +44,8 @@ def largest(values, n, smallest=False):
 
 def by_item(values, n, smallest=False):
     found = {
-        str(item): largest([one for one in values if one["item"] == item], n, smallest) for item in (1, 2, 3)
+        str(item or NULL_KEY): largest([one for one in values if one["item"] == item], n, smallest)
+        for item in (1, 2, 3, None)
     }
     return {item: some for item, some in found.items() if some}
 
@@ -96,8 +98,9 @@ def test_top_in_windows(way, partitions):
     script, items, busiest = bids(way), {}, {}
     for start in (0, 2000, 4000):
         own = [(key, value) for _, value, key, time in script if start <= time < start + 2000]
-        for item in {value["item"] for _, value in own} - {None}:
-            items[f"{item}@{start}"] = [value for _, value in reversed(own) if value["item"] == item][:2]
+        for item in {value["item"] for _, value in own}:
+            key = f"{item}@{start}" if item else str(NULL_KEY + b"@%d" % start)
+            items[key] = [value for _, value in reversed(own) if value["item"] == item][:2]
         counts = sorted(
             map(list, Counter(key for key, _ in own).items()), key=lambda pair: (-pair[1], pair[0])
         )
@@ -221,7 +224,7 @@ def test_steps_can_see_the_key():
         "flat": [(1, 1), (1, 1), (2, 2), (2, 5)],
         "counts": [("2@0", 2)],
     }
-    assert seen == [("2", 1), ("7", 5)]
+    assert seen == [(2, 1), (7, 5)]
 
 
 @EVERY_WAY
