@@ -94,6 +94,7 @@ class CachedScan:
         mapped = [
             (columns[name], wanted) for name, wanted in equalities if cache.comparisons[columns[name][0]] > 1
         ]
+        self._used.update(identity for (identity, _), _ in mapped)
         pieces: list[tuple[RowBlock, Sequence[int], Block]] = []
         count = 0
         try:
@@ -137,6 +138,8 @@ class CachedScan:
     def _rows_with(
         self, block: RowBlock, identity: Hashable, decode: row_blocks.Decode, wanted: Sequence[Any]
     ) -> list[int] | None:
+        if (rows := block.rows_with(identity, wanted)) is not None:
+            return rows
         if self._column(block, identity, decode) is None:
             return None
         if not block.has_map(identity) and self._room_bytes > row_blocks.MAP_BYTES * 2 * len(block.keys):

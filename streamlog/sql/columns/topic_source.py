@@ -224,7 +224,8 @@ class TopicSource:
         self.log_reader = self._inference.log_reader
         self.log_reader.with_metadata = self._with_metadata
         self._inference.rare_columns = dict(rare_columns or {})
-        self._source_tables = [] if cluster is None else source_tables_of(cluster, topic)
+        has_class = reading is not None and bool(reading.description.columns) and not is_stored
+        self._source_tables = [] if cluster is None or has_class else source_tables_of(cluster, topic)
         self._added_columns = AddedColumns(self._source_tables)
         self._is_stored = is_stored
         self._warnings = SampleWarnings()
@@ -648,7 +649,9 @@ class TopicSource:
         has_cells = name in self._in_values and "headers" in values.fields(name)
         decoders = type(values).__name__, type(self._entire_values).__name__
         way = decoders, has_cells, self._field(name), name in self._pseudo
-        return name, repr(self.columns[name]), way, is_marking.get(), self.is_ksqldb
+        return repr(
+            (name, self.columns[name], way, is_marking.get(), self.is_ksqldb)
+        )  # a string keeps its hash
 
     def clean_column(self, name: str, part: Columns) -> Column | None:
         """Decode one column. Return None if `block` could report anything about it."""
