@@ -103,7 +103,7 @@ def acks_1_loses_a_record(cluster):
     topic.read("b")
     cluster.pause(B, C, wait=False)
     yield "acks=1", writer.send("x").result()
-    cluster.crash(A, wait=False)
+    cluster.crash_unnoticed(A)  # skipping its session now would end those of the paused brokers too
     cluster.resume(B, C)
     yield "send to the new leader", topic.send("c")
     cluster.start(A)
