@@ -45,7 +45,7 @@ from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
 from streamlog.files.container_logs import unwrapped
 from streamlog.files.json_logs import LOG_FIELDS
-from streamlog.files.source_tables import AddedColumns, SourceColumn, example_row
+from streamlog.files.source_tables import AddedColumns, SourceColumn, SourceTable, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
@@ -224,8 +224,7 @@ class TopicSource:
         self.log_reader = self._inference.log_reader
         self.log_reader.with_metadata = self._with_metadata
         self._inference.rare_columns = dict(rare_columns or {})
-        has_class = reading is not None and bool(reading.description.columns) and not is_stored
-        self._source_tables = [] if cluster is None or has_class else source_tables_of(cluster, topic)
+        self._source_tables = _copied_tables(cluster, topic, None if is_stored else reading)
         self._added_columns = AddedColumns(self._source_tables)
         self._is_stored = is_stored
         self._warnings = SampleWarnings()
@@ -1135,3 +1134,10 @@ def _with_marks(block: Block, key_times: ValueDecoder, part: Columns) -> Block:
         name: [found if found == key else key for key, found in zip(block[name], copies, strict=True)]
         for name, copies in zip(names, columns, strict=True)
     }
+
+
+def _copied_tables(cluster: Cluster | None, topic: str, current: Reading | None) -> list[SourceTable]:
+    """Return the database tables that a topic copies. A class means none, without another read of the descriptions."""
+    if cluster is None or (current is not None and current.description.columns):
+        return []
+    return source_tables_of(cluster, topic)

@@ -230,7 +230,7 @@ def test_parquet_rows_have_the_headers(cluster):
         ({"record_headers": {"port": 80}}, "record_headers: a header must be"),
         ({"record_headers": "a=b"}, "record_headers: headers must be a dict"),
         ({"line_time": True, "format": "csv", "replace": True}, "cannot be combined"),
-        ({"date_order": "dmy"}, "date_order"),
+        ({"date_order": "day"}, "date_order"),
     ],
 )
 def test_invalid_options_are_rejected(options, message):
