@@ -138,7 +138,7 @@ class Table(SuggestsNames, Generic[K, V]):
 
             def operate(rows: RowBatch) -> RowBatch:
                 rows = task.owned(node, rows)
-                olds = side(rows, rows.olds or [None] * len(rows))
+                olds = task.on_olds(side, rows, rows.olds or [None] * len(rows))
                 new_values = side(rows, rows.shown)
                 changed = [
                     old is not None or new is not None for old, new in zip(olds, new_values, strict=True)

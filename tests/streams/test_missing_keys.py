@@ -4,7 +4,7 @@ import pytest
 
 from streamlog import Streams, col, count, tumbling
 from streamlog.errors import ConfigError, IllegalStateError, SqlError, StreamProcessingError
-from streamlog.testing import read_records
+from streamlog.testing import TopologyDriver, read_records
 from tests.streams.scenes import START, send, warned, written
 
 
@@ -118,6 +118,15 @@ def test_none_is_a_group(cluster, group, store):
         assert dict(app.store("n")) == {shop: run * shops.count(shop) for shop in shops}
         assert written(cluster, "out")[-1] == ("none", 2 * run)
     assert not warned()
+
+
+@pytest.mark.parametrize("group", GROUPS)
+def test_driver_reads_the_group_of_none(cluster, group):
+    app = Streams(cluster, "shop")
+    GROUPS[group](app).count().to("out")
+    with TopologyDriver(app) as driver:
+        driver.send("rows", {"shop": None}, key="a")
+        assert driver.read("out") == [(None, 1)]
 
 
 def test_computed_none_matches_no_row(cluster):

@@ -66,7 +66,7 @@ class Faults:
         self.dead_letters = dead_letters
         self.late_topic: str | None = None
         """The topic for the records that are late under a default limit. The engine sets it."""
-        self.limits = OutputLimits(cluster, self._stops)
+        self.limits = OutputLimits(cluster, self.stops)
         self._letter_topic = (
             None if dead_letters is None else LetterTopic(cluster, dead_letters, STREAMS_PREFIX)
         )
@@ -135,7 +135,7 @@ class Faults:
         Raises:
             StreamProcessingError: The policy is `"raise"`. Exceptions from an `on_error` callable propagate.
         """
-        if self._stops(error):
+        if self.stops(error):
             raise StreamProcessingError(
                 f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
                 + self._advice(error, partition.topic),
@@ -164,12 +164,12 @@ class Faults:
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the error policy to a failed timer. A callable gets a record with no topic."""
-        if self._stops(error):
+        if self.stops(error):
             message = self._tick_failure(partition, now_ms, step, f"{type(error).__name__}: {error}")
             raise StreamProcessingError(message, partition=partition, step=step) from error
         self._skip(Record("", partition, NO_OFFSET, now_ms, None, None), error, step, None)
 
-    def _stops(self, error: Exception) -> bool:
+    def stops(self, error: Exception) -> bool:
         """Return whether the run ends. An error that is not the record's fault is raised as it is."""
         if not is_fault_of_record(error):
             raise error

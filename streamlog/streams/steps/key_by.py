@@ -151,7 +151,7 @@ def _changes(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> 
         groups = iter(_groups(task, grouping, some.where([value is not None for value in values]), node))
         return [None if value is None else next(groups) for value in values]
 
-    befores, afters = groups_of(rows.olds or [None] * len(rows)), groups_of(rows.shown)
+    befores, afters = task.on_olds(groups_of, rows.olds or [None] * len(rows)), groups_of(rows.shown)
     if befores.count(None) == len(befores) and not has_none(afters):
         pairs = list(zip(rows.keys, rows.shown, strict=True))
         return RowBatch(afters, pairs, None, rows.timestamps, rows.order)

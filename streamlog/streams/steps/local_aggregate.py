@@ -395,7 +395,10 @@ class LocalTableAggregate(LocalAggregate):
             if not values:
                 continue
             self._is_adding = is_new
-            keys, columns, some = self._columns(rows.with_values(values), *others)
+            given = rows.with_values(values), *others
+            keys, columns, some = (
+                self._columns(*given) if is_new else self._task.on_olds(self._columns, *given)
+            )
             if not len(some):
                 continue
             starts = self._starts(some, columns.pop() if others else None)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import groupby
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from streamlog._native import speedups
 from streamlog.record import TopicPartition
@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.progress import TimeProgress
     from streamlog.streams.tasks.window_archive import ArchiveFile
 
+T = TypeVar("T")
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
 """Changes with fewer records are concatenated, which is faster than sending each one."""
@@ -160,6 +161,7 @@ class Task:
         self._numbers = numbers
         self._uses_clock = any(node.kind == CLOCK for node in plan.nodes)
         self._at = 0
+        self._is_on_olds = False
         self.timers: list[Schedule] = []
         self._steps: list[tuple[Operate, list[int], bool]] = []
         for node in plan.nodes:
@@ -491,8 +493,21 @@ class Task:
         keys, values, timestamps, headers = map(list, zip(*records, strict=True))
         return OutputRecords(topic, keys, values, timestamps, None, headers if any(headers) else None)
 
+    def on_olds(self, compute: Callable[..., T], *arguments: Any) -> T:
+        """Call a function that processes the replaced rows of a table.
+
+        A row that fails again was skipped when it arrived, which is no fault of the record that replaces it.
+        """
+        self._is_on_olds = True
+        try:
+            return compute(*arguments)
+        finally:
+            self._is_on_olds = False
+
     def judge(self, place: int, error: Exception, step: object) -> None:
         """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""
+        if self._is_on_olds and not self.faults.stops(error):
+            return
         if not self.origin.has_records:  # a watermark released the row
             self.faults.judge_tick(self.partition, self.stream_ms, error, str(step))
             return

@@ -146,7 +146,8 @@ class SubscriptionSender:
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
-        new_keys, old_keys = self._foreign_keys(rows, rows.shown), self._foreign_keys(rows, rows.olds or [])
+        new_keys = self._foreign_keys(rows, rows.shown)
+        old_keys = self._task.on_olds(self._foreign_keys, rows, rows.olds or [])
         versions = dict(zip(rows.keys, self._versions.entries.values_of(rows.keys), strict=True))
         for key, value, timestamp, position, new, old in zip(
             rows.keys, rows.shown, rows.timestamps, rows.order, new_keys, old_keys, strict=True

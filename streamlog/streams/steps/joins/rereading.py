@@ -104,7 +104,9 @@ class RepeatedSteps:
         self._application = program.name
         self._has_own_context = join.has_declared_table
         self._last = last
-        self._task = rereader.new_task(_IgnoredFaults(rereader.cluster, program.name, "skip", None))
+        faults = _IgnoredFaults(rereader.cluster, program.name, "skip", None)
+        faults.needs_keys = program.hooks.checks_keys
+        self._task = rereader.new_task(faults)
         steps = upstream_of([last] if last else [])
         self._task.ownership.copying.update(step for step in steps if step.modifies)
         self._operators = {

@@ -258,11 +258,15 @@ class TableJoin:
         changes = _combined(self._changes(left, right, 0), self._changes(right, left, 1))
         updates = []
         for change in changes:
+            old = new = None
             try:
-                old, new = self._row(*change.before), self._row(*change.after)
+                old = self._row(*change.before)
+            except Exception as error:
+                self._task.on_olds(self._task.judge, change.position, error, self._node)
+            try:
+                new = self._row(*change.after)
             except Exception as error:
                 self._task.judge(change.position, error, self._node)
-                continue
             if old is not None or new is not None:
                 updates.append((change.key, new, change.timestamp, change.position, old, change.headers))
         if not updates:
