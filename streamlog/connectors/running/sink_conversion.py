@@ -227,8 +227,8 @@ def _each(
 def _in_utf8(records: list[Record]) -> list[Record]:
     """Escape the bytes of values that are not UTF-8, as SQL shows them. JSON with such bytes remains JSON."""
     with suppress(UnicodeDecodeError, TypeError):  # a transform may have returned a string
-        b"\n".join(filter(None, map(attrgetter("value"), records))).decode()
-        return records
+        if all(map(bytes.decode, filter(None, map(attrgetter("value"), records)))):
+            return records
     return [
         msgspec.structs.replace(record, value=_escaped(record.value))
         if isinstance(record.value, bytes)
