@@ -110,6 +110,8 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
     """A number above 0 if this is a copy of an older declaration, which makes its defaults the newest again."""
     key_use: str = ""
     """`UNIQUE` if no file of an import has had a key twice, `REPEATED` if one has, or empty if that is unknown."""
+    has_versions: bool = False
+    """Whether an import writes a row again when it changes, so that not every record is a row."""
 
     @property
     def columns(self) -> tuple[Field, ...]:

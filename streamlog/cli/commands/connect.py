@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,8 +27,9 @@ from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.terminal import Terminal
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import closest, plural
+from streamlog.files import open_binary
 from streamlog.runtime.hooks.garbage_collection import rare_collections
 
 if TYPE_CHECKING:
@@ -387,21 +388,25 @@ def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> Non
             target += ".*"
         if not terminal.quiet:
             terminal.line(f"copied {plural(status.records, 'record')} from {source} to {target}{refused}")
-        if status.records and any(step.name == status.name and _reads_csv_as_lines(step) for step in steps):
+        formats = (_omitted_format(step) for step in steps if step.name == status.name)
+        if status.records and (format := next(formats, None)):
             terminal.note(
                 f"streamlog: {source} was copied as lines of text; to get its columns, import it into a new "
-                "topic with --format csv"
+                f"topic with --format {format}"
             )
 
 
-def _reads_csv_as_lines(step: Step) -> bool:
-    """Return whether the command line names a CSV file without an option that parses it."""
-    is_csv = str(step.source).lower().removesuffix(".gz").endswith((".csv", ".tsv"))
-    return (
-        is_csv
-        and "format" in step.options
-        and not any(map(step.options.get, ("format", "pattern", "first_line")))
-    )
+def _omitted_format(step: Step) -> str | None:
+    """Return the format of a CSV file or JSON array that the command line names without an option that parses it."""
+    if "format" not in step.options or any(
+        map(step.options.get, ("format", "items", "pattern", "first_line"))
+    ):
+        return None
+    name = str(step.source).lower().removesuffix(".gz")
+    if name.endswith(".json") and os.path.isfile(step.source):
+        with suppress(OSError, StreamlogError), open_binary(step.source) as file:
+            return "json" if file.read(64).lstrip().startswith((b"[", b"{\n", b"{\r")) else None
+    return "csv" if name.endswith((".csv", ".tsv")) else None
 
 
 @contextmanager

@@ -33,11 +33,16 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.seen_rows import SeenRows
-from streamlog.connectors.databases.source_dialects import correct_types, source_dialect
+from streamlog.connectors.databases.source_dialects import (
+    as_double,
+    correct_types,
+    shortest_single,
+    source_dialect,
+)
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.sqlite_files import is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
-from streamlog.connectors.databases.topic_rows import TopicRows
+from streamlog.connectors.databases.topic_rows import TopicRows, digest_of
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
@@ -61,12 +66,13 @@ WRITER_POLL_MS: Final = 100
 WRITER_POLLS_MAX: Final = 100
 """After this many checks of an open transaction, the source warns and reports that it has no data."""
 ID: Final = "id"
+LAST_KEY: Final = "last key"
 UTC_OFFSET: Final = "utc_offset_minutes"
 _NULL_FIELD: Final = re.compile(rb',"[^"]*":null')
 """Digests of rows without a value omit such fields, so that a new, empty column does not make the rows new."""
 
-_Row = tuple[bytes | None, bytes]
-"""A record's key and value."""
+_Row = tuple[bytes | None, bytes, bytes | None]
+"""A record's key, the row that its digest is taken from, and its value if MySQL has rounded that row's floats."""
 
 
 class _Surroundings(NamedTuple):
@@ -191,6 +197,7 @@ class QuerySource(Source):
             reader = _Reader(
                 self._database, self._select, self._column, self._key, position or {}, self._excluded
             )
+            reader.is_append = self._is_same is False
             is_first = not position
             while True:
                 reader.follow_time_zone()
@@ -204,7 +211,7 @@ class QuerySource(Source):
                     if position and not reader.copied_columns:
                         reader.copied_columns = self.destination.written_columns()
                 is_first = False
-                if self._is_same is not False and reader.restart_for_new_column():
+                if not reader.is_append and reader.restart_for_new_column():
                     end = reader.end()
                 if end is None and self.destination is not None and reader.description is not None:
                     table = source_table(reader.types, reader.description)
@@ -258,6 +265,8 @@ class _Reader:
         position: dict[str, Any],
         excluded: ExcludedColumns,
     ) -> None:
+        self.is_append = False
+        """Whether the user has stated that rows are only ever added to the topic."""
         self._excluded = excluded
         self._table_name = ""
         self._primary_key: list[str] = []
@@ -278,6 +287,10 @@ class _Reader:
         self._after = position.get("after")
         self._seen = SeenRows(position)
         """The copied rows whose value equals `_after`. If it is empty, they all count as copied."""
+        self._last_key: str | None = position.get(LAST_KEY)
+        """For a statement, a digest of the key of that row, if it is the only one."""
+        self._rounded: list[str] = []
+        """The columns that are selected a second time, with all their digits."""
         self._count: int | None = None
         """The number of rows with that value when they were last read."""
         self._nulls = SeenRows(position, "null")
@@ -323,6 +336,8 @@ class _Reader:
             position["after"] = self._after
             if len(self._seen) > 1 or not self._is_unique:
                 position |= self._seen.fields()
+            if self._last_key is not None:
+                position[LAST_KEY] = self._last_key
         if position and self._database.fixed_minutes:
             position[UTC_OFFSET] = self._database.fixed_minutes
         return position
@@ -385,6 +400,7 @@ class _Reader:
                 self._excluded.check_found([(self._table_name, types)])
                 self._excluded.check_needed([self._name, *self._key], self._table_name)
                 self._types = self._excluded.without(types, self._table_name)
+                self._rounded = self._dialect.rounded_columns(connection, self._from)
                 self.description = self._describe(connection)
             if end is not None:
                 self._writers = self._dialect.writers(connection, end, self._types.get(self._name))
@@ -419,13 +435,17 @@ class _Reader:
             location=location,
         )
         # An update is copied only if it changes the column, and has the same key only if that is another column.
-        if is_unique or self._is_unique or self._name.lower() in map(str.lower, keys):
+        if self._is_unique or self._name.lower() in map(str.lower, keys):
+            return msgspec.structs.replace(rows, has_versions=False)
+        if is_unique:
             return rows
         sample = connection.execute(
             sa.select(*map(sa.column, keys)).select_from(self._from).limit(KEY_SAMPLE_ROWS)
         )
         found = [as_key(tuple(row)) for row in sample if None not in row]
-        return msgspec.structs.replace(rows, has_row_keys=len(set(found)) == len(found))
+        has_row_keys = len(set(found)) == len(found)
+        has_versions = has_row_keys and not self.is_append
+        return msgspec.structs.replace(rows, has_row_keys=has_row_keys, has_versions=has_versions)
 
     def check_default_key(self, records: list[Record] | None) -> None:
         """Raise `ConnectorError` if the key is the polled column only by default, and that does not identify a row.
@@ -459,7 +479,7 @@ class _Reader:
             connection.execute(self._rows(), execution_options={"yield_per": ROWS_MAX}) as result,
         ):
             for page in result.partitions():
-                yield from (key for key, _ in self._encoded(list(result.keys()), page))
+                yield from (row[0] for row in self._encoded(list(result.keys()), page))
 
     def open_writers(self) -> list[int | None]:
         """Return the process IDs of the transactions that may still add rows up to the last `end`."""
@@ -558,11 +578,16 @@ class _Reader:
         """Return whether the rows with the position's value must be read again."""
         with self._database.transaction() as connection:
             count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
-        previous, self._count = self._count, count
-        is_same_row = count == len(self._seen) == 1 and (self._is_unique or self._is_statement)
-        if not self._seen or is_same_row:
-            return False
-        return bool(count != previous or is_advancing)  # the count stays equal if one row replaces another
+            previous, self._count = self._count, count
+            # The count stays equal if one row replaces another.
+            if not self._seen or (count == previous and not is_advancing):
+                return False
+            if (
+                count == 1 and self._last_key is not None
+            ):  # a statement's other columns may differ at each read
+                pages = self._pages(connection, self._after)
+                return [_key_digest(row) for page in pages for row in page] != [self._last_key]
+        return not (count == len(self._seen) == 1 and (self._is_unique or self._is_statement))
 
     @contextmanager
     def _equal_rows(self, value: Any) -> Iterator[Iterator[list[_Row]]]:
@@ -595,6 +620,8 @@ class _Reader:
         is_new = self._seen.matcher()
         for page in pages:
             rows += [row for row in page if is_new(row[1])]
+            if self._is_statement and not (self._is_unique or self._has_default_key):
+                self._last_key = _key_digest(page[-1]) if len(page) == self._count == 1 else None
             if rows:
                 yield self._records(rows)
                 rows = []
@@ -603,11 +630,15 @@ class _Reader:
 
     def _records(self, rows: list[_Row]) -> list[Record]:
         headers = native_headers(self._types)
-        return [Record(key=key, value=value, headers=headers) for key, value in rows]
+        return [Record(key=key, value=exact or value, headers=headers) for key, value, exact in rows]
 
     def _encoded(self, names: list[str], rows: list[Any]) -> list[_Row]:
         if not rows:
             return []
+        doubles = []
+        if count := len(self._rounded):
+            doubles = [row[-count:] for row in rows]
+            names, rows = names[:-count], [row[:-count] for row in rows]
         if self._excluded:
             self._excluded.check_found([(self._table_name, names)])
             kept = self._excluded.without({name: at for at, name in enumerate(names)}, self._table_name)
@@ -622,13 +653,23 @@ class _Reader:
         def key_of(row: Any) -> bytes | None:
             return as_key(row[keys[0]] if len(keys) == 1 else {names[index]: row[index] for index in keys})
 
-        return [(key_of(row), encode(dict(zip(names, row, strict=True)))) for row in rows]
+        def encoded_exactly(row: Any, numbers: Any) -> _Row:
+            cells = dict(zip(names, row, strict=True))
+            pairs = zip(self._rounded, numbers, strict=True)
+            exact = {name: number and shortest_single(number) for name, number in pairs if name in cells}
+            return key_of(row), encode(cells), encode(cells | exact)
+
+        if doubles:
+            return list(map(encoded_exactly, rows, doubles))
+        return [(key_of(row), encode(dict(zip(names, row, strict=True))), None) for row in rows]
 
     def _query(self, what: Any, *conditions: Any) -> Any:
         return sa.select(what).select_from(self._from).where(*conditions)
 
     def _rows(self, *conditions: Any) -> Any:
-        return self._query(sa.text("*"), *conditions).add_columns(*self._invisible)
+        return self._query(sa.text("*"), *conditions).add_columns(
+            *self._invisible, *map(as_double, self._rounded)
+        )
 
     def _is_new(self) -> Any:
         return (
@@ -639,6 +680,10 @@ class _Reader:
 
     def _equals(self, value: Any) -> Any:
         return self._column.is_(None) if value is None else self._column == self._database.literal(value)
+
+
+def _key_digest(row: _Row) -> str:
+    return f"{digest_of(row[0] or b''):x}"
 
 
 def _index_of(names: list[str], name: str) -> int:

@@ -317,6 +317,11 @@ def correct_types(types: dict[str, str | None], names: list[str], rows: list[Any
             types[name] = "integer"
 
 
+def as_double(name: str) -> Any:
+    """Return an expression for one of the `rounded_columns` with all its digits."""
+    return sa.column(sa.quoted_name(name, True)) + sa.literal_column("0e0")
+
+
 def shortest_single(value: float) -> float:
     """Return the number with the fewest digits that is the same 32-bit float, such as 19.99 for 19.98999977."""
     for digits in range(6, 9):  # six are always exact, and the format removes trailing zeros

@@ -34,7 +34,12 @@ from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows
 from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
 from streamlog.connectors.databases.query_source import ID, ROWS_MAX, SPOOL_BYTES_MAX, as_key
-from streamlog.connectors.databases.source_dialects import correct_types, shortest_single, source_dialect
+from streamlog.connectors.databases.source_dialects import (
+    as_double,
+    correct_types,
+    shortest_single,
+    source_dialect,
+)
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.sqlite_files import is_file, is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
@@ -427,7 +432,7 @@ class TableSource(Source):
     ) -> Iterator[list[_Change]]:
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
         order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
-        doubles = [sa.column(sa.quoted_name(name, True)) + sa.literal_column("0e0") for name in table.rounded]
+        doubles = list(map(as_double, table.rounded))
         select = sa.select(sa.text("*"), *table.invisible, *doubles).order_by(*order)
         counts: Counter[int] = Counter()
         previous = None

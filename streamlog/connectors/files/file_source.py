@@ -198,11 +198,13 @@ class FileSource(Source):
         described = described_files(key, is_table=False)
         if own is not None and has_own_key:
             described = replace(described, kind=own.kind, key_use=own.key_use, has_row_keys=own.has_row_keys)
-        if has_rows and not destination.is_transformed:
+            described = replace(described, has_versions=own.kind == TABLE)
+        is_plain = not destination.is_transformed
+        if has_rows and is_plain:
             self._check_declared_key(destination)
-            if key:
-                self._repeated_keys = RepeatedKeys(destination, described, self._options.append)
-                described = self._repeated_keys.rows
+        if has_rows and key and destination.knows_keys(topic) and (self._options.append or is_plain):
+            self._repeated_keys = RepeatedKeys(destination, described, self._options.append)
+            described = self._repeated_keys.rows
         destination.describe(topic, described if has_rows else None)
         if self.has_cells and takes_cell_types(cluster, topic):
             self._topic_types = TopicTypes.of(cluster, topic)

@@ -129,9 +129,9 @@ class RepeatedKeys:
             if is_unique and (outdated or (found and (is_resumed or not may_repeat))):
                 is_unique = self._is_unique(name, all_records)
             if not is_unique and (self.rows.key_use or not self.rows.kind):
-                self._describe(key_use=REPEATED, kind=None, has_row_keys=False)
+                self._describe(key_use=REPEATED, kind=None, has_row_keys=False, has_versions=False)
             elif self._becomes_table():
-                self._describe(kind=TABLE)
+                self._describe(kind=TABLE, has_versions=True)
             elif (outdated or (found and not may_repeat)) and not (self._declared_kind or self.rows.kind):
                 raise self._error(*found[0])
         if (

@@ -2,12 +2,12 @@
 
 A topic is a table only while all of its records come from one source and have the same key columns. Each source
 has one description per topic, which it replaces after a migration. Any other records are represented by
-`_OTHER_RECORDS`, which counts as a second source.
+`_OTHER_RECORDS`, which counts as a second source. So are those whose keys a transform has changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from itertools import islice
@@ -53,6 +53,10 @@ def create_topic(cluster: Cluster, name: str, config: Mapping[str, str] | None) 
         cluster.create_topic(name, config=config, exist_ok=True)
 
 
+def _may_be_table(rows: Description) -> bool:
+    return rows.has_versions or bool(rows.key_use)
+
+
 class Destination:
     """The topics that one source writes to.
 
@@ -60,7 +64,8 @@ class Destination:
         connector: The name under which the source's position is stored.
         topic: The connector's topic, which is only a prefix if the source names its topics.
         identity: The ID after which the source names external state; see `positions.identity_of`.
-        is_transformed: Whether a user's function may change the records, so that the source cannot describe them.
+        is_transformed: Whether a user's function may change the records, so that their formats are unknown.
+        checks_keys: Whether the connector passes the results of that function to `check_transformed`.
         converts_keys: Whether even stored keys get the spelling of a declared topic; see `positions.CHECKED`.
         misfits: The rows that the source itself has rejected since its last batch. It is None
             unless the error policy skips such rows.
@@ -80,10 +85,12 @@ class Destination:
         self.topic = topic
         self.identity = identity
         self.is_transformed = is_transformed
+        self.checks_keys = False
         self.converts_keys = converts_keys
         self.misfits: list[tuple[Record, Exception]] | None = None
         self._described: dict[str, Description | None] = {}
         """The latest argument of `describe` for each topic ID."""
+        self._rekeyed: set[str] = set()
         self._declared: dict[str, DeclaredRows | None] = {}
 
     def declared_rows(self, topic: str) -> DeclaredRows | None:
@@ -167,17 +174,33 @@ class Destination:
             deletes_old_keys: Whether the source deletes its earlier rows when the key columns change.
         """
         topic_id = self.cluster.topic(topic).topic_id
-        rows = None if self.is_transformed else rows
         if (topic_id, rows) in self._described.items():
             return
         stored = descriptions_of(self.cluster, topic)
-        if rows is not None and self._holds_declared_rows(topic):
+        if rows is None or not self.knows_keys(topic) or (self.is_transformed and not _may_be_table(rows)):
+            self._describe_other_records(topic, stored)
+        elif self._holds_declared_rows(topic):
             self._store(topic, replace(rows, key=None, value=None), stored, deletes_old_keys)
-        elif rows is not None:
+        else:
             self._store(topic, rows, stored, deletes_old_keys)
-        elif any(other.source for other in stored) and not any(other.is_declared for other in stored):
-            describe(self.cluster, topic, _OTHER_RECORDS)
         self._described[topic_id] = rows
+
+    def knows_keys(self, topic: str) -> bool:
+        """Return whether the source may describe the keys. A transform's changes to them are then noticed."""
+        return not self.is_transformed or (self.checks_keys and not declarations_of(self.cluster, topic))
+
+    def check_transformed(self, pairs: Iterable[tuple[Record, Record]], names_topics: bool) -> None:
+        """Stop describing a topic as a table if a transform has changed a key, or has given a tombstone a value."""
+        for record, original in pairs:
+            if record.key != original.key or (original.value is None and record.value is not None):
+                topic = original.topic if names_topics else self.topic
+                if topic not in self._rekeyed:
+                    self._describe_other_records(topic, descriptions_of(self.cluster, topic))
+                    self._rekeyed.add(topic)
+
+    def _describe_other_records(self, topic: str, stored: Sequence[Description]) -> None:
+        if any(other.source for other in stored) and not any(other.is_declared for other in stored):
+            describe(self.cluster, topic, _OTHER_RECORDS)
 
     def describe_tables(self, topic: str, tables: list[SourceTable]) -> bool:
         """Store the columns of a described topic's tables, and return whether readers will use them.
@@ -210,11 +233,13 @@ class Destination:
     def _store(
         self, topic: str, rows: Description, stored: Sequence[Description], deletes_old_keys: bool
     ) -> None:
+        # Another connector may copy the same table without the transform. All files count as one source.
+        location = None if self.is_transformed and rows.location != FILES else rows.location
         own = next(
             (
                 description
                 for description in stored
-                if description.source == self.connector or description.location == rows.location is not None
+                if description.source == self.connector or description.location == location is not None
             ),
             None,
         )
@@ -228,6 +253,8 @@ class Destination:
         if is_mixed and not self._holds_declared_rows(topic):  # converted keys all have the declared format
             describe(self.cluster, topic, _OTHER_RECORDS)
         rows = replace(rows, source=self.connector if own is None else own.source)
+        if self.is_transformed:
+            rows = replace(rows, key=None, value=None, location=location, has_row_keys=False)
         if rows != own:
             describe(self.cluster, topic, rows, replaces_own=True)
 

@@ -40,16 +40,15 @@ def described_rows(
     """
     kinds = {name: _kind(spec) for name, spec in key_types.items()}
     if not kinds:
-        return Description(value=Encoding("json"), location=location)
+        return Description(value=Encoding("json"), location=location, has_versions=is_unique)
     if is_object:
         fields = tuple(Field(name, TypeShape(kind)) for name, kind in kinds.items())
         key = Encoding("row", TypeShape("record", fields=fields))
     else:
         [kind] = kinds.values()
         key = Encoding("text", TypeShape(kind if kind in ("long", "date") else "string"))
-    return Description(
-        key, Encoding("json"), TABLE if is_unique else None, key_columns=tuple(kinds), location=location
-    )
+    rows = Description(key, Encoding("json"), key_columns=tuple(kinds), location=location)
+    return replace(rows, kind=TABLE, has_versions=True) if is_unique else rows
 
 
 def source_table(types: Mapping[str, str | None], rows: Description) -> SourceTable:

@@ -59,6 +59,7 @@ class SourcePart:
         self._topic = topic = name_of(topic)
         self._typed = None if formats is None else TopicRecords(cluster, topic, formats)
         self._is_transformed = is_transformed
+        self._checks_keys = is_transformed and isinstance(source, Source)
         self.source = as_source(source)
         self._reporter = self.source.reporter
         self._refusals = refusals
@@ -93,6 +94,7 @@ class SourcePart:
             self._is_transformed,
             self._positions.converts_keys,
         )
+        destination.checks_keys = self._checks_keys
         if not self._refusals.policy.stops(SerializationError("a row does not fit")):
             destination.misfits = []
         self.source.attach(destination)
@@ -149,6 +151,8 @@ class SourcePart:
             pairs = list(self._refusals.changed(records, refused))
             records = [record for record, _ in pairs]
             self._originals = {id(record): original for record, original in pairs}
+            if self._checks_keys and self.source.destination is not None:
+                self.source.destination.check_transformed(pairs, self.source.names_topics)
         if self._typed is not None:
             records = list(_serialized(self._typed, records, refused))
             refused = [(_as_letter(self._typed, record), error) for record, error in refused]

@@ -34,7 +34,12 @@ from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.key_zones import has_zones, names_in_keys
-from streamlog.sql.persistent.catalogue.readings import implied_table, implies_lookups, reading_of
+from streamlog.sql.persistent.catalogue.readings import (
+    implied_table,
+    implies_lookups,
+    reading_of,
+    undeclared_versions,
+)
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB, STANDARD, QueryOptions
 from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.inputs import (
@@ -58,6 +63,7 @@ from streamlog.streams.for_sql.deployment import read_committed, read_recorded
 from streamlog.streams.for_sql.programs import Hooks, Streams
 from streamlog.streams.for_sql.steps import LookupRule
 from streamlog.values.calendars import Calendar
+from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -87,6 +93,7 @@ class _Use(msgspec.Struct, frozen=True):
     options: QueryOptions = EARLIER_OPTIONS
     is_ksqldb: bool = False
     """Whether it is a persistent or push query in ksqlDB's dialect."""
+    is_pull: bool = False
 
     @property
     def key_forms(self) -> KeyForms:
@@ -123,7 +130,7 @@ class Planner:
         self, text: str, source: syntax.TableReference, pull_query: syntax.Query | None = None
     ) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
-        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True))
+        known, topic = self._resolve(text, source, _Use(pull_query, wants_rows=True, is_pull=True))
         return topic, topic.is_table or (known is not None and known.kind == "TABLE")
 
     def stored_source(self, entry: CatalogueEntry, source: syntax.TableReference) -> TopicSource:
@@ -193,6 +200,10 @@ class Planner:
                 if description is not None and description.kind is not None:
                     return reading_of(description, topic, use.query, use.wants_rows)
                 table = implied_table(self._cluster, topic, description)
+                if table is None and description is not None:
+                    as_table = reading_of(replace(description, kind=TABLE), topic, use.query, use.wants_rows)
+                    if as_table.is_table:
+                        table = undeclared_versions(self._cluster, topic, description, use.is_pull)
                 if table and (reading := reading_of(table, topic, use.query, use.wants_rows)).is_table:
                     return reading
             return None if description is None else Reading(description)

@@ -57,6 +57,10 @@ READABLE = {
     "trailing_commas": ("a.csv", CSV.replace("\n", ",\n")),
     "title_and_empty_rows": ("a.csv", "Stock\n\n" + CSV.replace("\n", "\n,\n")),
     "semicolons_and_case": ("a.csv", CSV.replace(",", ";").replace("item;units", "Item;UNITS")),
+    "tabs": ("a.csv", CSV.replace(",", "\t")),
+    "bars": ("a.csv", CSV.replace(",", "|")),
+    **{f"empty_lines_{name}": (name, content.replace("\n", "\n\n")) for name, content in CLEAN.items()},
+    **{f"case_{name}": (name, content.replace("units", "Units")) for name, content in CLEAN.items()},
     **{f"cr_{name}": (name, content.replace("\n", "\r")) for name, content in CLEAN.items()},
     **{f"marked_{name}": (name, "\ufeff" + content.rstrip()) for name, content in CLEAN.items()},
 }
@@ -71,6 +75,8 @@ UNREADABLE = {
     "cut_off_array": ("a.json", ARRAY[:-5], "ends inside a document"),
     "comma_in_lines": ("a.jsonl", LINES.replace("2}", "2},"), "line 2"),
     "comma_in_array": ("a.json", ARRAY.replace("}\n]", "},\n]"), "line 14"),
+    "comma_in_object": ("a.jsonl", LINES.replace("2}", "2,}"), "line 2"),
+    "comment_in_lines": ("a.jsonl", "// stock\n" + LINES, "line 1"),
     "comment_in_array": ("a.json", ARRAY.replace("[\n", "[\n// stock\n"), "a.json"),
     **{f"fence_{name}": (name, f"```json\n{CLEAN[name]}```\n", "line 1") for name in ("a.json", "a.jsonl")},
     **{f"cp1252_{name}": (name, text.encode("cp1252"), "--encoding cp1252") for name, text in CLEAN.items()},
@@ -165,6 +171,20 @@ def test_ambiguous_cell_needs_its_option(cli, load, cell, option, value):
     assert result.code == 1 and option.partition("=")[0] in result.err
     assert load("a.csv", option).code == 0
     assert rows(cli, "SELECT x FROM t") == [{"x": value}]
+
+
+@pytest.mark.parametrize("day", ["2024-03-31", "2024/3/31", "31.03.2024", "3/31/24", "31 Mar 2024"])
+def test_date_spelling_gives_the_date(cli, load, day):
+    save("a.csv", f"item,day\ntea,{day}\n")
+    assert load("a.csv").code == 0
+    assert rows(cli, "SELECT day FROM t WHERE day > DATE '2024-03-30'") == [{"day": "2024-03-31"}]
+
+
+@pytest.mark.parametrize(("name", "format"), [("a.csv", "csv"), ("a.json", "json"), ("a.jsonl", None)])
+def test_file_that_is_copied_as_lines_gets_a_note_if_it_lacks_its_columns(cli, name, format):
+    save(name, CLEAN[name])
+    result = cli("connect", f"./in/{name}", "t")
+    assert result.code == 0 and (f"--format {format}" in result.err if format else not result.err)
 
 
 def test_later_file_of_the_same_run_settles_the_date_order(cli):

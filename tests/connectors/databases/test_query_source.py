@@ -15,10 +15,12 @@ from tests.connectors.databases.helpers import run
 from tests.connectors.importing import copy
 
 
-def read(url: str, position: dict | None, batches: int = 1_000, **options) -> tuple[list[int], dict]:
+def read(
+    url: str, position: dict | None, batches: int = 1_000, select="t", **options
+) -> tuple[list[int], dict]:
     """Start a source, read up to `batches` batches, and return the values of `n` and the position."""
     numbers = []
-    with closing(connectors.query(url, "t", settle_ms=0, **options)(position)) as source:
+    with closing(connectors.query(url, select, settle_ms=0, **options)(position)) as source:
         for _ in range(batches):
             records, position = next(source)
             numbers += [json.loads(record.value)["n"] for record in records]
@@ -189,11 +191,16 @@ def test_too_many_equal_values_are_an_error(url: str, monkeypatch) -> None:
         read(url, None, column="version")
 
 
-def test_row_that_replaces_the_only_one_with_the_latest_value_is_copied(url: str) -> None:
+@pytest.mark.parametrize("select", ["t", "SELECT * FROM t", "SELECT n, changed, {} AS v FROM t"])
+def test_row_that_replaces_the_only_one_with_the_latest_value_is_copied(url: str, select: str) -> None:
+    def poll(position: dict | None, varying: int) -> tuple[list[int], dict]:
+        return read(url, position, select=select.format(varying), column="changed", key="n")
+
     run(url, "CREATE TABLE t (n INT PRIMARY KEY, changed DATE)")
     insert(url, (1, "2026-01-05"))
-    _, position = read(url, None, column="changed")
-    assert read(url, position, column="changed")[0] == []
+    _, position = poll(None, 1)
+    assert poll(position, 2) == ([], position)
     run(url, "DELETE FROM t")
     insert(url, (2, "2026-01-05"))
-    assert read(url, position, column="changed")[0] == [2]
+    numbers, position = poll(position, 3)
+    assert (numbers, poll(position, 4)[0]) == ([2], [])

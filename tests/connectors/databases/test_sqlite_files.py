@@ -38,8 +38,8 @@ def load(request, cluster, tmp_path):
     return load
 
 
-def in_sql(cluster):
-    return sorted(map(tuple, cluster.sql("SELECT id, n FROM t")))
+def in_sql(cluster, source="t"):
+    return sorted(map(tuple, cluster.sql(f"SELECT id, n FROM {source}")))
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
@@ -53,7 +53,8 @@ def test_repeated_keys_need_a_decision(cluster, tmp_path, load, option, is_moved
     assert in_sql(cluster) == FIRST
     copied = load("new/shop.db", **{option: True})
     if option == "append":
-        assert (copied, in_sql(cluster)) == (2, sorted(FIRST + second))
+        source = "TOPIC 't'" if load.is_poll else "t"  # In a poll, the repeated key could be an update.
+        assert (copied, in_sql(cluster, source)) == (2, sorted(FIRST + second))
     else:  # An import writes a tombstone and the new row, and a poll never deletes.
         assert (copied, in_sql(cluster)) == (2, FIRST[:1] * load.is_poll + second)
     assert load("new/shop.db") == 0

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import make_url
 
 from streamlog import connectors
-from streamlog.connectors.databases import query_source
+from streamlog.connectors.databases import query_source, source_dialects
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.databases import test_described_imports, test_table_source
@@ -127,7 +127,8 @@ def test_reused_ids_are_noticed_despite_cached_statistics(url):
 
 
 @only_mariadb
-def test_floats_keep_all_their_digits(cluster, url):
+@pytest.mark.parametrize("select", [None, "t", "SELECT * FROM t"])
+def test_floats_keep_all_their_digits(cluster, url, select):
     numbers = [19.99, 1234567.9, 16777216.0, 0.0, -1.1754944e-38, 3.4028233e38, None]
     rows = ", ".join(f"({at}, {'NULL' if n is None else n}, 19.99, NULL)" for at, n in enumerate(numbers))
     run(
@@ -135,10 +136,23 @@ def test_floats_keep_all_their_digits(cluster, url):
         "CREATE TABLE t (id INT PRIMARY KEY, f FLOAT, g FLOAT(7, 2), n INT)",
         f"INSERT INTO t VALUES {rows}",
     )
-    copy(cluster, connectors.tables(url, "t"))
+    copy(cluster, connectors.query(url, select, settle_ms=0) if select else connectors.tables(url, "t"))
     assert list(map(tuple, cluster.sql("SELECT id, f, g, n FROM t ORDER BY id"))) == [
         (at, number, 19.99, None) for at, number in enumerate(numbers)
     ]
+
+
+def test_poll_does_not_repeat_rows_that_it_copied_with_rounded_floats(cluster, url, monkeypatch):
+    run(
+        url,
+        "CREATE TABLE t (id INT, v INT, f FLOAT)",
+        "INSERT INTO t VALUES (1, 1, 1234567.9), (2, NULL, 1234567.9)",
+    )
+    source = partial(connectors.query, url, "t", column="v", key="id", settle_ms=0)
+    with monkeypatch.context() as patch:
+        patch.setattr(source_dialects._MySql, "rounded_columns", lambda *_: [])
+        assert copy(cluster, source()).copied == 2
+    assert copy(cluster, source()).copied == 0
 
 
 @only_postgresql

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
-from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
+from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
+from streamlog.files.change_headers import is_change, replaces_rows
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.described import Reading
@@ -34,6 +37,50 @@ def _is_table_output(cluster: Cluster, topic: str) -> bool:
     if len(writers) != 1 or topic not in writers[0].tables:
         return False
     return sum(step.name == "to" and step.detail == repr(topic) for step in writers[0].steps) <= 1
+
+
+def undeclared_versions(
+    cluster: Cluster, topic: str, description: Description, is_pull: bool
+) -> Description | None:
+    """Check an import of unknown kind that changes its rows, for a query that would read a table's current rows.
+
+    Returns:
+        The description of a table if the keys identify the rows, or None if every record is a row.
+
+    Raises:
+        SqlError: The query would count several versions of a row.
+    """
+    writers = descriptions_of(cluster, topic, warns=False)
+    if description.is_declared or not any(writer.has_versions for writer in writers):
+        return None
+    if is_pull and len(writers) == 1 and writers[0].has_row_keys:
+        return replace(description, kind=TABLE)
+    if is_pull and not _has_versions(cluster, topic):
+        return None
+    raise SqlError(
+        f"topic {topic!r} can have several versions of a row, and its keys may not identify the rows, because it has "
+        "several sources, a transform or no unique key. If they do, read the current rows from CREATE TABLE name "
+        f"(id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='{topic}'). To read every record, use CREATE STREAM "
+        f"instead, or FROM TOPIC '{topic}'"
+    )
+
+
+def _has_versions(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic has an update or a delete. Without the header `__op`, a repeated key may be one."""
+    keys: set[bytes | None] = set()
+    with closing(LogFollower(cluster, topic)) as follower:
+        spans = [
+            (number, offsets) for number, offsets in stable_ranges(follower.views()[1]).items() if offsets
+        ]
+        for part in follower.read_spans(spans, frozenset({"key", "value", "headers"})):
+            for key, value, headers in zip(
+                part.keys or (), part.values or (), part.headers or (), strict=True
+            ):
+                if replaces_rows(headers) or (key is not None and (value is None or key in keys)):
+                    return True
+                if not is_change(headers):
+                    keys.add(key)
+    return False
 
 
 def _has_windows(parts: list[syntax.Node]) -> bool:
