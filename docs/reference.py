@@ -16,7 +16,6 @@ import runpy
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from itertools import pairwise
 from pathlib import Path
 
 from streamlog import config, errors
@@ -426,37 +425,6 @@ def transactions_diagram() -> Iterator[str]:
     yield "```"
 
 
-def states_table() -> Iterator[str]:
-    docs = state_docs()
-    yield "| State | Description | Request handling | Transitions |"
-    yield "|---|---|---|---|"
-    for state in State:
-        what, action, transition = docs[state.name]
-        yield f"| `{state.value}` | {cell(what)} | {cell(action)} | {cell(transition)} |"
-
-
-def state_docs() -> dict[str, tuple[str, str, str]]:
-    """Return the purpose, action and transition from the docstring of each member of State."""
-    tree = ast.parse((PACKAGE / "core" / "group" / "group_state.py").read_text())
-    body = next(
-        node.body for node in ast.walk(tree) if isinstance(node, ast.ClassDef) and node.name == "State"
-    )
-    docs: dict[str, tuple[str, str, str]] = {}
-    for member, text in pairwise(body):
-        if (
-            isinstance(member, ast.Assign)
-            and isinstance(text, ast.Expr)
-            and isinstance(text.value, ast.Constant)
-        ):
-            whole = " ".join(str(text.value.value).split())
-            what, rest = whole.split(" action: ")
-            action, transition = rest.split(" transition: ")
-            name = member.targets[0]
-            assert isinstance(name, ast.Name)
-            docs[name.id] = (what, action, transition)
-    return docs
-
-
 # -- replication -------------------------------------------------------------------------------------------
 # The diagrams are derived from the controller's code, by applying each of its decisions to every reachable
 # state and recording the result.
@@ -654,77 +622,6 @@ def partition_events_table() -> Iterator[str]:
     for event, effects in found.items():
         cells = [" or ".join(sorted(effects[name])) for name in ("in sync", "leader", "epoch")]
         yield f"| {event} | {' | '.join(cells)} |"
-
-
-ELECTIONS = (
-    # previous leader, replicas, ISR, live brokers, election type
-    (0, (0, 1, 2), (0, 1, 2), (0, 1, 2), "ONLINE"),
-    (0, (0, 1, 2), (1, 2), (1, 2), "ONLINE"),
-    (0, (2, 0, 1), (0, 1, 2), (1, 2), "ONLINE"),
-    (1, (0, 1, 2), (0, 1, 2), (0, 1, 2), "ONLINE"),
-    (1, (0, 1, 2), (0, 1, 2), (0, 1, 2), "PREFERRED"),
-    (1, (0, 1, 2), (1, 2), (0, 1, 2), "PREFERRED"),
-    (0, (0, 1, 2), (0,), (1, 2), "ONLINE"),
-    (0, (0, 1, 2), (0,), (1, 2), "UNCLEAN"),
-)
-
-
-def elections_table() -> Iterator[str]:
-    """Tabulate the leader that `choose_leader` elects in each example."""
-    from streamlog.core.cluster.partition_changes import Election, choose_leader
-
-    yield "| Previous leader | Replicas | In-sync replicas | Running brokers | Election type | New leader |"
-    yield "|---|---|---|---|---|---|"
-    for leader, replicas, isr, alive, election in ELECTIONS:
-        chosen, is_unclean = choose_leader(leader, replicas, isr, alive.__contains__, Election[election])
-        new_leader = (
-            "none" if chosen < 0 else f"{chosen} (and the ISR shrinks to it)" if is_unclean else str(chosen)
-        )
-        cells = [
-            leader,
-            *(" ".join(map(str, brokers)) for brokers in (replicas, isr, alive)),
-            election.lower(),
-            new_leader,
-        ]
-        yield f"| {' | '.join(map(str, cells))} |"
-
-
-def elr_table() -> Iterator[str]:
-    """Tabulate a history in which an eligible leader replica is elected instead of a leader that crashed."""
-    from streamlog.core.cluster.broker_states import fence, register, unfence
-    from streamlog.core.cluster.partition_changes import ElectionRules
-
-    rules = ElectionRules(min_isr=lambda topic: 2)
-    cluster = first_partition()
-    yield "| Event | Leader | ISR | ELR | Last known leader |"
-    yield "|---|---|---|---|---|"
-    for broker, event in (
-        (2, "stops"),
-        (1, "stops"),
-        (0, "crashes"),
-        (0, "starts"),
-        (2, "starts"),
-        (1, "starts"),
-    ):
-        if event == "starts":
-            cluster = cluster.then(register(cluster.image, broker, "next", rules, has_crashed=broker == 0))
-            cluster = cluster.then(unfence(cluster.image, [broker], rules))
-        else:
-            cluster = cluster.then(fence(cluster.image, [broker], rules))
-        partition = cluster.image.partition("t", 0)
-        columns = ([partition.leader], partition.isr, partition.elr, [partition.last_known_leader])
-        cells = [" ".join(str(member) for member in column if member >= 0) or "none" for column in columns]
-        yield f"| broker {broker} {event} | {' | '.join(cells)} |"
-
-
-def checkers_table() -> Iterator[str]:
-    """Tabulate the invariants that the simulation's checkers verify."""
-    from streamlog.testing.checks import CHECKERS
-
-    yield "| Checker | Invariant |"
-    yield "|---|---|"
-    for checker in CHECKERS:
-        yield f"| `{checker.__name__}` | {cell(' '.join((checker.__doc__ or '').split()))} |"
 
 
 # -- the command line --------------------------------------------------------------------------------------
@@ -958,14 +855,11 @@ PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
     "internals/listener.md": {"clients": clients_table},
     "internals/replication.md": {
         "brokers": brokers_diagram,
-        "elections": elections_table,
-        "elr": elr_table,
         "partitions": partitions_diagram,
         "events": partition_events_table,
     },
-    "internals/simulation.md": {"checkers": checkers_table},
     "internals/transactions.md": {"diagram": transactions_diagram},
-    "internals/groups.md": {"diagram": states_diagram, "states": states_table},
+    "internals/groups.md": {"diagram": states_diagram},
 }
 
 

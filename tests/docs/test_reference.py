@@ -113,9 +113,7 @@ def test_group_state_diagram_matches_the_code() -> None:
     arrows = set(re.findall(r"^    (\w+) --> (\w+)$", text, re.MULTILINE))
     table = {(previous.value, state.value) for state, before in VALID_PREVIOUS.items() for previous in before}
     assert arrows == table
-    assert {cells[0] for cells in rows("internals/groups.md") if len(cells) == 4} >= {
-        f"`{s.value}`" for s in State
-    }
+    assert [state for state in State if state.value not in text] == []
 
 
 def test_broker_and_partition_state_diagrams() -> None:
