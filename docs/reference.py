@@ -266,23 +266,23 @@ ADVICE = {
     "SchemaRegistryUnavailableError": "Retry later. Groups, streams and sinks retry automatically.",
     "BenchmarkError": "Fix the pipeline, or change the setting that the message names.",
     "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
-    "CoordinatorLoadInProgressError": "Retry. Consumers and groups retry automatically.",
+    "CoordinatorLoadInProgressError": "Internal: the client retries.",
     "CoordinatorNotAvailableError": "Retry.",
     "CorruptRecordError": "Run `streamlog verify` to find the extent. Seek past `.offset`, or restore a backup.",
     "CorruptStoreError": "Run `streamlog verify`, and restore a backup.",
     "DeliveryError": "Fix the problem in `__cause__`, then resend the records in `.failed`.",
-    "InvalidRequiredAcksError": 'Use 0, 1 or `"all"` (-1).',
+    "InvalidRequiredAcksError": "Internal: only Kafka clients can send another value.",
     "UnsupportedVersionError": "Upgrade the client or streamlog.",
     "ListenerError": "Use another port (0 picks a free one), or configure authentication.",
     "ClusterAuthorizationError": "Add an ACL that allows the operation, or ask an administrator to perform it.",
     "GroupAuthorizationError": "Add an ACL that allows READ on the group.",
-    "IllegalSaslStateError": "Authenticate once, at the start of the connection.",
-    "SecurityDisabledError": "Start the listener with `users`.",
-    "DuplicateResourceError": "List each credential or user only once.",
-    "UnacceptableCredentialError": "The message lists the requirements.",
+    "IllegalSaslStateError": "Internal: Kafka clients authenticate once, at the start of a connection.",
+    "SecurityDisabledError": "Internal: only Kafka clients manage ACLs and credentials.",
+    "DuplicateResourceError": "Internal: only Kafka clients manage credentials.",
+    "UnacceptableCredentialError": "Internal: only Kafka clients manage credentials.",
     "TopicAuthorizationError": "Add an ACL that allows the operation on the topic.",
-    "TransactionalIdNotFoundError": "Use ListTransactions to find the existing ids.",
-    "InvalidRegularExpressionError": "Use RE2 syntax, without flags or named character classes.",
+    "TransactionalIdNotFoundError": "Internal: only Kafka clients describe a transactional ID.",
+    "InvalidRegularExpressionError": "Internal: only Kafka clients send patterns to the broker.",
     "TransactionalIdAuthorizationError": "Add an ACL that allows WRITE on the transactional id.",
     "UnsupportedSaslMechanismError": "Use one of the mechanisms listed in the message.",
     "DamagedFileError": "Download or copy the file again. The data before the corruption has been read.",
@@ -295,19 +295,19 @@ ADVICE = {
     "StaleMemberEpochError": "Internal: the client retries after its next heartbeat.",
     "UnreleasedInstanceIdError": "Close the other member, or wait until its session expires.",
     "UnsupportedAssignorError": "Set `group.remote.assignor` to `uniform` or `range`.",
-    "FencedLeaderEpochError": "Refresh the metadata, then retry.",
+    "FencedLeaderEpochError": "Internal: the client refreshes its metadata and retries.",
     "ForeignThreadError": "Start the thread with `simulation.spawn`.",
     "FetchSessionIdNotFoundError": "Internal: the client falls back to fetching without a session.",
     "GroupIdNotFoundError": "Use a name from `cluster.groups`.",
     "GroupMaxSizeReachedError": "Use fewer members, or increase `group_max_size`.",
-    "GroupSubscribedToTopicError": "First close the members that are subscribed to the topic.",
+    "GroupSubscribedToTopicError": "Internal: only Kafka clients delete single offsets.",
     "IllegalGenerationError": "Rejoin the group. See `CommitFailedError`, which this error causes.",
     "IllegalStateError": "The message names the call that must come first, or the one that conflicts.",
     "InconsistentGroupProtocolError": "Give all members a common `group.protocol` and `partition_assignment_strategy`.",
     "IneligibleReplicaError": "Internal: the leader proposes a different ISR.",
     "InvalidGroupIdError": 'Use `cluster.consumer_group("name", ...)`.',
     "InvalidPartitionsError": "Use at least 1. When adding partitions, use more than the current number.",
-    "ConcurrentTransactionsError": "Retry.",
+    "ConcurrentTransactionsError": "Internal: the producer retries.",
     "InvalidProducerIdMappingError": "Close this producer and create a new one.",
     "InvalidTransactionTimeoutError": "Reduce `transaction_timeout_ms`, or increase `transaction.max.timeout.ms`.",
     "ProducerFencedError": "Close this producer.",
@@ -324,7 +324,7 @@ ADVICE = {
     "InvalidProducerEpochError": (
         "Abort the transaction and begin a new one. If that raises `ProducerFencedError`, close the producer."
     ),
-    "UnstableOffsetCommitError": "Retry. Consumers retry automatically.",
+    "UnstableOffsetCommitError": "Internal: the consumer retries.",
     "InvalidRecordError": "Give the record a key. If another record in its batch caused the error, resend it.",
     "InvalidReplicaAssignmentError": "The message describes the problem and the valid assignments.",
     "InvalidReplicationFactorError": "Use at most the number of brokers, or call `cluster.add_broker()`.",
@@ -344,16 +344,16 @@ ADVICE = {
     "NoReassignmentInProgressError": "No action is needed. The reassignment has finished or was never started.",
     "NonEmptyGroupError": "Close the group's members first.",
     "NotAStreamlogDirectoryError": "Use an empty or new directory.",
-    "NotControllerError": "Retry.",
+    "NotControllerError": "Internal: the request is retried.",
     "StaleDirectoryError": "Close the cluster and open the path again.",
-    "NotCoordinatorError": "Look up the coordinator again, then retry.",
+    "NotCoordinatorError": "Internal: the client finds the coordinator again and retries.",
     "NotEnoughReplicasAfterAppendError": "Start more brokers. Resending the records can duplicate them.",
     "NotEnoughReplicasError": "Start brokers until enough replicas are in sync, or lower `min.insync.replicas`.",
     "NotLeaderOrFollowerError": "Refresh the metadata and retry, unless the topic was deleted.",
     "OffsetMetadataTooLargeError": "Use shorter metadata.",
     "OffsetNotAvailableError": "Retry after a short delay.",
     "OffsetOutOfRangeError": "Use an offset in the range given in the message, or set `auto_offset_reset`.",
-    "OutOfOrderSequenceError": "No action is needed after `send`. The producer starts a new epoch and retries.",
+    "OutOfOrderSequenceError": "Internal: the producer starts a new epoch and retries.",
     "PolicyViolationError": "To delete records, include `delete` in `cleanup.policy`.",
     "PreferredLeaderNotAvailableError": "Start that broker, and wait until it is in sync.",
     "ReadOnlyError": "Make the change in the process that owns the directory, or open it for writing.",
@@ -629,8 +629,9 @@ def partition_events_table() -> Iterator[str]:
 
 SHARED_BY_ALL = {"help", "dir", "json", "quiet", "debug"}
 SHARED_COMMANDS_MIN = 3
-REPEATED_OPTIONS_MIN = 4
 """An option with identical help in at least this many commands is documented once, above them."""
+REPEATED_WORDS_MIN = 20
+"""A command refers to an earlier one if the options that they have in common take this many words."""
 
 
 @cache
@@ -715,7 +716,7 @@ def command(name: str, parser: argparse.ArgumentParser, earlier: dict[str, list[
             for action in own
             if action.option_strings and row(action) in options and row(action) in rows
         ]
-        if len(same) >= REPEATED_OPTIONS_MIN:
+        if sum(len(row(action).split()) for action in same) >= REPEATED_WORDS_MIN:
             flags = ", ".join(f"`{action.option_strings[0]}`" for action in same)
             options = [option for option in options if option not in map(row, same)]
             options.append(f"* {flags}: as in [{other}](#{other.replace(' ', '-')})")
