@@ -5,7 +5,6 @@ A value that has no single Arrow type, such as a union of a number and a string,
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -108,7 +107,7 @@ class RegisteredColumns:
         converted: dict[int, Any] = {}
         for writer, rows, values in groups:
             if writer.codec.has_read_raw_values:
-                values = [_without_raw_times(value, writer.codec.shape, self._topic) for value in values]
+                _check_times(values, TypeShape("array", writer.codec.shape), self._topic)
             values = self._as_shape(values, writer.codec.shape, shape)
             if writer.schema.type == "JSON":
                 values = applied(with_defaults(shape), values)
@@ -124,23 +123,22 @@ class RegisteredColumns:
         try:
             with suppress(TypeError):  # JSON Schema leaves a time that it cannot parse as a string
                 return self._arrow.array(values, shape_type(self._arrow, shape))
-            values = [_without_raw_times(value, shape, self._topic) for value in values]
+            _check_times(values, TypeShape("array", shape), self._topic)
             return self._arrow.array(values, shape_type(self._arrow, shape))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
 
     def _as_shape(self, values: list[Any], source: TypeShape, shape: TypeShape) -> list[Any]:
-        """Convert values to the topic's shape, and warn if that changes a number."""
+        """Convert values to the topic's shape, and raise ValueError if that changes a number."""
         converted = applied(conversion(source, shape), values)
         if shape.contains("double", "boolean") and may_lose_data(source, shape):
             exact = shape.mapped(
                 lambda part: TypeShape("long") if part.kind in ("double", "boolean") else part
             )
             if converted != applied(conversion(source, exact), values):
-                warnings.warn(
-                    f"Arrow rounds integers of {self._topic}, because another version of the schema has a "
-                    "double or a boolean for their field; a consumer reads them exactly",
-                    stacklevel=1,
+                raise ValueError(
+                    "an integer would be rounded, because another version of the schema has a double or a boolean "
+                    "for its field. A consumer reads it exactly"
                 )
         return converted
 
@@ -155,18 +153,17 @@ def _identity(key: Any) -> bytes:
     return written_key(str(key) if isinstance(key, UUID) else trimmed(key))
 
 
-def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
-    """Replace the times that could not be decoded with None. Arrow would take their integers for microseconds."""
+def _check_times(value: Any, shape: TypeShape, path: str) -> None:
+    """Raise ValueError for a time that could not be decoded. Arrow would take its integer for microseconds."""
     if type(value) in (int, dict, str) and shape.kind in ("date", "time", "timestamp", "local"):
-        problem = "outside Python's range" if type(value) is not str else "that cannot be parsed"
-        warnings.warn(f"{path} has a {shape.kind} {problem}, which becomes null", stacklevel=1)
-        return None
+        raise ValueError(
+            f"{path} is {value!r:.60}, which is outside the years 1 to 9999 or is invalid. To get nulls, "
+            "select the column with TRY_CAST in cluster.sql(...).arrow()"
+        )
     if isinstance(value, list) and shape.element is not None:
-        return [_without_raw_times(item, shape.element, path) for item in value]
-    if not isinstance(value, dict):
-        return value
-    shapes = {field.name: field.shape for field in shape.fields}
-    return {
-        name: _without_raw_times(item, shapes.get(name) or shape.element or ANY, f"{path}.{name}")
-        for name, item in value.items()
-    }
+        for item in value:
+            _check_times(item, shape.element, path)
+    elif isinstance(value, dict):
+        shapes = {field.name: field.shape for field in shape.fields}
+        for name, item in value.items():
+            _check_times(item, shapes.get(name) or shape.element or ANY, f"{path}.{name}")

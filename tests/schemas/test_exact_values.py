@@ -5,7 +5,8 @@ from decimal import Decimal
 import pytest
 
 from streamlog import Streams, average, col, connectors, max_, serde, sum_
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.errors.schemas import is_mistake
 from tests.schemas.samples import ID, decimal, field, proto, record
 
 CHANGE = [
@@ -35,17 +36,23 @@ def test_union_branch_survives_a_step_and_a_repartition(cluster):
     assert (entry, entry["change"].name) == ({"id": 5, "change": {"cents": 5}}, "shop.Debit")
 
 
-def test_dict_that_fits_two_branches_gives_a_warning(cluster):
-    with pytest.warns(UserWarning, match=r"fits both shop\.Credit and shop\.Debit"):
-        write(cluster, serde.avro(record(field("other", CHANGE))), {"other": {"cents": 5}})
+@pytest.mark.parametrize("chosen", [("shop.Debit", {"cents": 5}), {"-type": "shop.Debit", "cents": 5}])
+def test_dict_that_fits_two_branches_is_rejected_until_one_is_chosen(cluster, chosen):
+    for _ in range(2):
+        with pytest.raises(SerializationError, match=r"fits both shop\.Credit and shop\.Debit") as caught:
+            write(cluster, ENTRY, {"id": 1, "change": {"cents": 5}})
+        assert is_mistake(caught.value)
+    write(cluster, ENTRY, {"id": 1, "change": chosen})
+    assert [entry["change"].name for entry in values_in(cluster, "in")] == ["shop.Debit"]
 
 
 def test_timestamp_beyond_year_9999_leaves_the_other_fields(cluster):
     schema = record(ID, field("until", {"type": "long", "logicalType": "timestamp-millis"}))
     write(cluster, serde.avro(schema), *({"id": n, "until": 2**63 - 1 if n == 5 else 0} for n in range(6)))
     assert values_in(cluster, "in")[5] == {"id": 5, "until": 2**63 - 1}
-    with pytest.warns(UserWarning, match="outside Python's range"):
-        table = cluster.topic("in").to_arrow()
+    with pytest.raises(DeserializationError, match=r"in\.until is 9223372036854775807.*TRY_CAST"):
+        cluster.topic("in").to_arrow()
+    table = cluster.sql('SELECT id, TRY_CAST(until AS TIMESTAMP) AS until FROM "in"').arrow()
     assert (table["id"].to_pylist(), table["until"].null_count) == (list(range(6)), 1)
 
 

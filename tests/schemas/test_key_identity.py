@@ -233,12 +233,6 @@ def test_persistent_join_of_nested_types_that_differ_is_refused(cluster):
         cluster.sql("CREATE STREAM j AS SELECT m FROM l JOIN r ON l.x = r.id")
 
 
-def test_arrow_warns_if_it_rounds_an_integer(cluster):
-    write(cluster, "t", "str", [("k", {"ids": [number]}) for number in (2**53 + 1, 2**63 + 1)])
-    with pytest.warns(UserWarning, match="rounds the integer"):
-        cluster.topic("t").to_arrow()
-
-
 IN_PREFIX, IN_HEADER = serde.avro(str), serde.avro(str, id_in="header")
 NAMES = ["ann", "bob", "eve", "joe"]
 

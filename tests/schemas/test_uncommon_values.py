@@ -5,7 +5,7 @@ import json
 import pytest
 
 from streamlog import Record, connectors, serde
-from streamlog.errors import ConnectorError, SerializationError
+from streamlog.errors import ConnectorError, DeserializationError, SerializationError
 from tests.schemas.samples import ID, field, proto, record
 
 
@@ -62,9 +62,11 @@ def test_protobuf_time_that_python_lacks_leaves_the_other_fields(cluster, tmp_pa
         producer.send("t", data)
 
     rows = cluster.sql("SELECT * FROM t")
-    assert list(map(tuple, rows)) == [(2, None, [None])] and "column due" in str(rows.warnings)
-    with pytest.warns(UserWarning, match="outside Python's range"):
-        assert topic.to_arrow().select(["id", "due"]).to_pylist() == [{"id": 2, "due": None}]
+    assert [(row.id, json.loads(row.due), *map(json.loads, row.past)) for row in rows] == [
+        (2, fields, fields)
+    ]
+    with pytest.raises(DeserializationError, match="outside the years"):
+        topic.to_arrow()
     with (
         pytest.raises(ConnectorError, match=r"field 'due' is .*outside the years"),
         connectors.Worker(cluster) as worker,

@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, connectors, serde
-from streamlog.errors import StreamlogError
+from streamlog.errors import DeserializationError, StreamlogError
 from tests.schemas.samples import BIG, ID, field, proto, record, rows
 
 TIME = {"type": "string", "format": "date-time"}
@@ -174,7 +174,7 @@ def test_equal_json_times_are_one_key(cluster, tmp_path, first, is_field):
     assert arrow(cluster, "v", latest=True) == sqlite_values(cluster, tmp_path) == [1, 2]
 
 
-def test_arrow_warns_if_it_rounds_a_widened_integer(cluster):
+def test_arrow_does_not_round_a_widened_integer(cluster):
     def schema(type):
         return avro(field("a", {"type": "array", "items": type}))
 
@@ -182,13 +182,15 @@ def test_arrow_warns_if_it_rounds_a_widened_integer(cluster):
     send(cluster, {"a": [0.5]}, schema("double"), float(BIG), serde.avro(float))
     assert arrow(cluster, "a", latest=True) == [[1.0], [0.5]]
     send(cluster, {"a": [BIG]}, schema("long"))
-    with pytest.warns(UserWarning, match="Arrow rounds integers"):
+    with pytest.raises(DeserializationError, match="would be rounded"):
         arrow(cluster, "a")
 
 
-def test_arrow_reads_a_leap_second_as_null(cluster):
+def test_arrow_rejects_a_leap_second(cluster):
     for second in (59, 60):
         schema = serde.json_schema({"type": "object", "properties": {"at": TIME}})
         send(cluster, {"at": f"2016-12-31T23:59:{second}Z"}, schema)
-    with pytest.warns(UserWarning, match="t.at has a timestamp that cannot be parsed"):
-        assert arrow(cluster, "at") == [datetime(2016, 12, 31, 23, 59, 59, tzinfo=timezone.utc), None]
+    with pytest.raises(DeserializationError, match=r"t\.at is '2016-12-31T23:59:60Z'"):
+        arrow(cluster, "at")
+    rows = cluster.sql("SELECT TRY_CAST(at AS TIMESTAMP) AS at FROM t").arrow()
+    assert rows["at"].null_count == 1

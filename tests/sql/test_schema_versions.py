@@ -95,16 +95,19 @@ def test_computed_integers_fit_their_schema(cluster, format):
 @pytest.mark.parametrize(
     ("type", "logical", "far"), [("long", "timestamp-millis", 2**63 - 1), ("int", "date", 2**31 - 1)]
 )
-def test_time_out_of_range_is_null_in_its_own_column(cluster, type, logical, far, is_nested):
+def test_time_out_of_range_is_null_only_with_try_cast(cluster, type, logical, far, is_nested):
     time = {"type": type, "logicalType": logical}
     schema = record(
         field("cents", "long"), field("t", {"type": "array", "items": time} if is_nested else time)
     )
     values = [{"cents": cents, "t": [t] if is_nested else t} for cents, t in ((1, 0), (2, far), (3, far))]
     spread(cluster, "s", *(avro(cluster, "s-value", schema, value) for value in values))
-    query = f"SELECT cents, {'t[1]' if is_nested else 't'} IS NULL AS is_far FROM s"
+    time, kind = "t[1]" if is_nested else "t", "DATE" if logical == "date" else "TIMESTAMP"
+    assert rows(cluster, f"SELECT {time} FROM s WHERE cents = 2") == [(str(far),)]
+    with pytest.raises(SqlError, match="cannot evaluate" if is_nested else "TRY_CAST"):
+        cluster.sql(f"SELECT cents FROM s WHERE {time} > {kind} '2000-01-01'")
+    query = f"SELECT cents, TRY_CAST(t AS {f'ARRAY<{kind}>)[1]' if is_nested else f'{kind})'} IS NULL AS is_far FROM s"
     assert both_ways(cluster, query) == [(1, False), (2, True), (3, True)]
-    assert "2 values became NULL in column t" in warnings(cluster, query)
     assert warnings(cluster, "SELECT cents FROM s") == ""
 
 

@@ -107,9 +107,7 @@ def wrong_parts(row: Row, sample: Sample, path: str, effects: set[str]) -> Itera
         if not is_complete or not is_exact(key if sample.has_bare_keys else key["k"], sent, forms):
             yield f"record {row.id} has the key {key!r}"
     if row.fields is not ...:
-        wanted = None if "null" in effects and type(sent) is Stored else sent
-        wanted = float(sent) if "rounded" in effects else wanted
-        if not is_exact(row.fields.get("v"), wanted, _forms(route.values, sample, effects)):
+        if not is_exact(row.fields.get("v"), sent, _forms(route.values, sample, effects)):
             yield f"record {row.id} has the value {row.fields.get('v')!r}"
         defaults = [""] if route.resolves and sample.format != "json" else ["", None]
         if "id" in row.fields and row.fields.get("note") not in (
@@ -161,6 +159,7 @@ def faults(sample: Sample, path: str, rows: list[Row] | None, messages: list[str
     """Describe how an outcome differs from an exact one, or from the cell's entries in `INEXACT`."""
     entries = [entry for entry in INEXACT if entry.covers(sample, path)]
     effects, lost = {entry.effect for entry in entries}, [value for entry in entries for value in entry.lost]
+    entries = [entry for entry in entries if entry.message]
     for message in messages:
         if not any(entry.message in message for entry in entries):
             yield f"unexpected message: {message}"
@@ -175,11 +174,7 @@ def faults(sample: Sample, path: str, rows: list[Row] | None, messages: list[str
     found = [row.id for row in rows]
     wanted = [id for id, value in enumerate(sample.values) if value not in lost]
     if PATHS[path].is_by_key:  # either record of the repeated key may be the one that remains
-        merges_nulls = "null" in effects and path == "persistent_groups"  # which groups by the value
-        groups = [
-            -1 if merges_nulls and type(each) is Stored else sample.values.index(each)
-            for each in sample.values
-        ]
+        groups = list(map(sample.values.index, sample.values))
         found, wanted = [groups[id] for id in found], {groups[id] for id in wanted}
     if sorted(set(found) if "spelling" in effects else found) != sorted(wanted):
         yield f"the records {sorted(found)} arrived instead of {sorted(wanted)}"

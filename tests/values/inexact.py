@@ -2,8 +2,6 @@
 
 from typing import Any, NamedTuple
 
-import pyarrow.json
-
 from tests.values.logical_types import Stored
 from tests.values.oracles import Sample
 
@@ -11,11 +9,11 @@ from tests.values.oracles import Sample
 class Inexact(NamedTuple):
     """Some cells. `types`, `paths` and `formats` are lists of names, and no `formats` means all of them.
 
+    An empty `message` means that there is none.
+
     `effect` is one of:
         error       the path fails
         rejected    the records with the `lost` values do not arrive
-        null        the values that Python cannot represent arrive as null
-        rounded     the values arrive as the nearest doubles
         text        the values arrive exactly, but as text
         spelling    equal keys may remain apart
     """
@@ -33,28 +31,18 @@ class Inexact(NamedTuple):
         return all(name in listed.split() for name, listed in names)
 
 
-def _huge_json_integers() -> Inexact:
-    """Depending on its version, pyarrow rejects or rounds an integer of more than 64 bits."""
-    try:
-        pyarrow.json.read_json(pyarrow.BufferReader(b'{"v": %d}' % 2**65))
-    except pyarrow.ArrowInvalid:
-        return Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow", "json")
-    return Inexact("huge_integer", "arrow", "rounded", "Arrow rounds the integer", "json")
-
-
 AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
-SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
 FAR_TIMES = Stored(2**63 - 1), Stored(-(2**63))
 DATABASES = "sqlite postgresql mariadb"
 
 # fmt: off
 INEXACT = [
-    Inexact("far_timestamp", SQL, "null", "became NULL in column"),
-    Inexact("far_timestamp", "arrow", "null", "outside Python's range"),
+    Inexact("far_timestamp", "pull_query pandas sql_command", "text", ""),
+    Inexact("far_timestamp", "persistent_stream persistent_groups", "rejected", "does not fit", lost=FAR_TIMES),
+    Inexact("far_timestamp", "arrow", "error", "outside the years 1 to 9999"),
     Inexact("far_timestamp", f"parquet {DATABASES}", "rejected", "outside the years 1 to 9999", lost=FAR_TIMES),
     Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow", JSON_SCHEMA),
-    _huge_json_integers(),
-    Inexact("union", "arrow", "text", "has become text", "json"),
+    Inexact("union huge_integer", "arrow", "text", "has become text", "json"),
     Inexact("huge_integer", "parquet", "text", "has become text", JSON_SCHEMA),
     Inexact("union far_timestamp", "sql_arrow", "text", "has become text"),
     Inexact("map", "sql_arrow", "spelling", "have become a struct"),

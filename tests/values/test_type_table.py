@@ -55,4 +55,4 @@ def test_decimal_that_a_stream_reads_from_a_string_is_written_as_one(tmp_path):
 
 def test_manual_has_each_error_and_warning():
     manual = (Path(__file__).parents[2] / "docs" / "schema-types.md").read_text()
-    assert [entry for entry in INEXACT if f"| `{entry.message}` |" not in manual] == []
+    assert [entry for entry in INEXACT if entry.message and f"| `{entry.message}` |" not in manual] == []

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterator, Sequence
+from importlib import import_module
 from typing import Any, Final
 
 from streamlog.client.reading.topic_types import TopicTypes
@@ -27,6 +28,12 @@ from streamlog.values.numbers import digits_of, is_altered
 _INTEGER_DIGITS: Final = 19
 
 
+def has_large_numbers(numbers: Any) -> bool:
+    """Return whether an array reaches the range in which doubles lack some integers."""
+    limits = import_module("pyarrow.compute").min_max(numbers).as_py().values()
+    return any(limit is not None and abs(limit) >= 2**53 for limit in limits)
+
+
 class CsvColumns:
     """The types of the CSV columns in one export."""
 
@@ -36,6 +43,8 @@ class CsvColumns:
         self._kinds: dict[str, str] = {}
         self._typed: set[str] = set()
         """The columns that some record has a type for."""
+        self._exact: set[str] = set()
+        """The columns with a number that a double would round."""
         self._digits: dict[str, tuple[int, int]] = {}
         """For each decimal column, the most digits before and after the point."""
 
@@ -48,8 +57,9 @@ class CsvColumns:
             for field, cells in zip(values.type, selected.flatten(), strict=True):
                 if field.type == self._arrow.string() and cells.null_count < len(cells):
                     kind = self._kind_of(field.name, cells, header)
-                    self._kinds[field.name] = column_kind(
-                        {self._kinds.get(field.name, kind), kind}, is_exact=False
+                    kind = column_kind({self._kinds.get(field.name, kind), kind}, is_exact=False)
+                    self._kinds[field.name] = (
+                        "string" if kind == "double" and field.name in self._exact else kind
                     )
 
     def _decided(self, types: BatchTypes) -> Iterator[tuple[ColumnTypes | None, Sequence[int]]]:
@@ -60,11 +70,16 @@ class CsvColumns:
         if types is None or name not in types.types or types.is_text(name):
             return "string"
         self._typed.add(name)
-        if typed_array(self._arrow, name, types, cells) is not None:
+        array = typed_array(self._arrow, name, types, cells)
+        if array is not None and not (types.types[name] == "integer" and has_large_numbers(array)):
             return types.types[name]
         values = typed_column(name, types, cells.unique().to_pylist())
         if str in set(map(type, values)):
             return "string"
+        if types.types[name] in ("integer", "decimal") and is_altered(
+            values, [promoted(value, "double") for value in values]
+        ):
+            self._exact.add(name)
         if types.types[name] == "decimal":
             before, after = digits_of(value for value in values if value is not None)
             known = self._digits.get(name, (_INTEGER_DIGITS, 0))
@@ -104,9 +119,7 @@ class CsvColumns:
         encoded = cells.dictionary_encode()
         values = typed_column(name, types, encoded.dictionary.to_pylist())
         if self._kinds[name] != types.types[name]:
-            exact, values = values, [promoted(value, self._kinds[name]) for value in values]
-            if is_altered(exact, values):
-                warnings.warn(f"Arrow rounds numbers of the CSV column {name!r} to doubles", stacklevel=1)
+            values = [promoted(value, self._kinds[name]) for value in values]
         return self._arrow.array(values, target).take(encoded.indices)
 
     def _target(self, name: str) -> Any:

@@ -10,8 +10,9 @@ Invariants:
     default, Arrow would parse "2024-01-01" as a timestamp.
  3. Values that have a registered schema get its types (see `schemas.arrow`), and those of a declared
     topic's handle get the types of its class (see `arrow_declared`).
- 4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. Such fields
-    are searched for only after a conversion has failed.
+ 4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. So does one
+    whose integers a double would round. They are searched for only after a conversion has failed, or has given
+    large numbers.
  5. A conversion error reports the offset of the first record that cannot be converted.
 """
 
@@ -30,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.arrow.csv_columns import CsvColumns
+from streamlog.client.arrow.csv_columns import CsvColumns, has_large_numbers
 from streamlog.client.arrow.declared_columns import (
     DeclaredColumn,
     with_converted_imports,
@@ -63,9 +64,10 @@ from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
 from streamlog.values.descriptions import TABLE, Description
-from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
+from streamlog.values.equal_keys import Identities, as_stored, key_identities
+from streamlog.values.inference import INTEGERS, MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.keys import written_key
-from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
+from streamlog.values.numbers import DECODER, ENCODER
 from streamlog.values.shapes import with_floats
 
 if TYPE_CHECKING:
@@ -86,7 +88,6 @@ _decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 Newest = dict[int, dict[int, bytes]]
 """The key of each row, by partition and offset."""
-"""For each partition, the offsets of the records that are the latest for their key and have a value."""
 
 
 class TopicView:
@@ -136,10 +137,11 @@ class TopicView:
         self._skips_resent = skip_resent
         self._topic_types = TopicTypes(make_consumer, name, count)
         self._csv = CsvColumns(self._arrow, self._topic_types)
-        self._has_rounded = False
         self._has_times = False
         self._repeated: tuple[Headers, Any] | None = None
         self._mixed: set[Path] = set()
+        self._large: set[Path] = set()
+        """The fields of parsed values that have numbers among which doubles lack some integers."""
         self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
         self._registered: Any = None
         if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
@@ -155,6 +157,7 @@ class TopicView:
         self._later: list[Span] = []
         """The committed offsets after an open transaction, which count only for the latest records."""
         self._expired = range(0)
+        self._key_identities: Identities = as_stored
         if latest and cluster is not None:
             self._select_current_rows(cluster, name, start, end)
         empty = (
@@ -172,10 +175,12 @@ class TopicView:
         return AddedColumns(source_tables_of(cluster, name))
 
     def _select_current_rows(self, cluster: ClusterClients, name: str, start: object, end: object) -> None:
-        """Apply the rules of a table's lookups: read past open transactions, and omit expired rows."""
-        expired = RetentionLimits(cluster, name).expired_times()
-        if expired and (description_of(cluster, name) or Description()).kind == TABLE:
-            self._expired = expired
+        """Apply the rules of a table's lookups: decode keys, read past open transactions, and omit expired rows."""
+        description = description_of(cluster, name) or Description()
+        if description.kind == TABLE:
+            self._expired = RetentionLimits(cluster, name).expired_times()
+            if description.is_declared:
+                self._key_identities = key_identities(description.key) or as_stored
         if is_remote(cluster):
             return
         partitions = [TopicPartition(name, number) for number in range(self._partitions)]
@@ -254,7 +259,9 @@ class TopicView:
         }
 
     def _identities(self, part: Columns) -> Sequence[bytes | None]:
-        return (self._registered and self._registered.identities(part)) or part.keys or []
+        return self._key_identities(
+            (self._registered and self._registered.identities(part)) or part.keys or []
+        )
 
     def _rows(self, parts: Iterable[Columns], newest: Newest) -> Iterator[Columns]:
         """Keep the records that are rows. If compaction has removed one since, its key's next record replaces it."""
@@ -337,13 +344,18 @@ class TopicView:
         """Convert all records to find the types of the columns, and return up to `kept_max` blocks."""
         blocks = deque[Any](maxlen=kept_max)
         empty = self._schema
+        declared = self._declared.get("value")  # it may be MessagePack
+        decode = (lambda data: declared.decoded([data])[0]) if declared else DECODER.decode
         try:
             for part in parts():
                 blocks.append(block := self._convert(part))
                 self._csv.observe(block.column("value"), BatchTypes(part.headers or ()))
         except DeserializationError:
-            if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
+            if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts(), decode)):
                 raise
+        else:
+            mixed = _mixed_paths(parts(), decode) if not self._mixed and self._may_round() else set()
+        if mixed:
             self._mixed = mixed
             self._schema = empty
             self._csv = CsvColumns(self._arrow, self._topic_types)
@@ -401,7 +413,7 @@ class TopicView:
                 [self._schema.empty_table(), block], promote_options="permissive"
             )
         except (self._arrow.ArrowInvalid, self._arrow.ArrowTypeError):
-            # Only the parser rounds large integers. Before pyarrow 21, only the parser can reorder fields too.
+            # Only the parser converts large integers. Before pyarrow 21, only the parser can reorder fields too.
             field = self._schema.field("value")
             values = self._parsed(part.values or [], self._arrow.schema([field]))
             return block.set_column(len(RECORD_COLUMNS), field, values)
@@ -467,8 +479,9 @@ class TopicView:
             ]
         data = b'{"value":' + b'}\n{"value":'.join(documents) + b"}\n"
         column = self._read_json(data, types)
-        if not self._has_rounded and any(map(self._has_large_doubles, column.chunks)):
-            self._warn_of_rounding(documents, column.to_pylist())
+        self._large.update(
+            path for chunk in column.chunks for path, leaf in self._leaves(chunk) if has_large_numbers(leaf)
+        )
         return column
 
     def _read_json(self, data: bytes, types: Any) -> Any:
@@ -488,27 +501,21 @@ class TopicView:
         self._has_times = True
         return self._read_json(data, self._arrow.schema([("value", as_text)]))
 
-    def _has_large_doubles(self, array: Any) -> bool:
+    def _leaves(self, array: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+        """Yield the arrays of numbers within an array of parsed values."""
         types = self._arrow.types
         if types.is_struct(array.type):
-            return any(map(self._has_large_doubles, array.flatten()))
-        if types.is_list(array.type):
-            return self._has_large_doubles(array.flatten())
-        if not types.is_floating(array.type):
-            return False
-        limits = import_module("pyarrow.compute").min_max(array).as_py().values()
-        return any(limit is not None and abs(limit) >= 2**53 for limit in limits)
+            for field, child in zip(array.type, array.flatten(), strict=True):
+                yield from self._leaves(child, (*path, field.name))
+        elif types.is_list(array.type):
+            yield from self._leaves(array.flatten(), (*path, None))
+        elif types.is_floating(array.type) or types.is_integer(array.type):
+            yield path, array
 
-    def _warn_of_rounding(self, documents: list[bytes], parsed: list[Any]) -> None:
-        """Warn if an integer has changed, which happens in a column that also has fractions or exceeds int64."""
-        for given, stored in paired_scalars(list(map(DECODER.decode, documents)), parsed):
-            if type(given) is int and type(stored) is float and given != stored and not self._has_rounded:
-                self._has_rounded = True
-                warnings.warn(
-                    f"Arrow rounds the integer {given} to {stored:.0f}, because its column needs the type double; "
-                    'to keep all digits, use cluster.sql(...).arrow(), or pass value="str"',
-                    stacklevel=2,
-                )
+    def _may_round(self) -> bool:
+        """Return whether a field with large numbers has become one of doubles."""
+        leaves = self._leaves(self._arrow.nulls(0, self._schema.field("value").type)) if self._large else ()
+        return any(path in self._large and self._arrow.types.is_floating(leaf.type) for path, leaf in leaves)
 
     def _without_times(self, kind: Any) -> Any:
         arrow = self._arrow
@@ -556,17 +563,24 @@ def _grouped(parts: Iterable[Columns]) -> Iterator[list[Columns]]:
         yield group
 
 
-def _mixed_paths(parts: Iterable[Columns]) -> set[Path]:
-    """Return the outermost positions at which JSON values have no common kind. Other values are ignored."""
+def _mixed_paths(parts: Iterable[Columns], decode: Callable[[bytes], Any]) -> set[Path]:
+    """Return the outermost positions at which JSON values have no exact Arrow type. Other values are ignored."""
     kinds: dict[Path, set[str]] = {}
+    inexact: set[Path] = set()
     for part in parts:
         values = []
         for data in filter(None, part.values or ()):
             with suppress(ValueError, msgspec.DecodeError, RecursionError):
-                values.append(DECODER.decode(data))
+                values.append(decode(data))
         for path, column in nested_columns(values):
             kinds.setdefault(path, set()).update(kinds_of(column))
+            for number in (value for value in column if type(value) is int and abs(value) > 2**53):
+                if number not in INTEGERS:
+                    kinds[path].add(MIXED)
+                elif float(number) != number:
+                    inexact.add(path)
     mixed = {path for path, seen in kinds.items() if seen and common_kind(seen) == MIXED}
+    mixed |= {path for path in inexact if kinds[path] != {"integer"}}
     return {path for path in mixed if not any(path[:depth] in mixed for depth in range(len(path)))}
 
 

@@ -7,7 +7,6 @@ the branch of each union, which they pass on as a `(name, value)` tuple.
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
@@ -17,6 +16,7 @@ from numbers import Integral, Real
 from typing import Any, Final
 from uuid import UUID
 
+from streamlog.errors import SerializationError
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
 from streamlog.schemas.formats.naive_times import as_instant
@@ -380,30 +380,27 @@ class Checkers:
                     deepest = error if len(error.path) > len(deepest.path) else deepest
                     continue
                 if name in fields and type(value) is dict:
-                    _warn_if_ambiguous(name, value, fields, branches)
+                    _reject_ambiguous(name, value, fields, branches)
                 return name, checked
             raise deepest
 
         return check_union
 
 
-def _warn_if_ambiguous(
+def _reject_ambiguous(
     chosen: str, value: dict[str, Any], fields: dict[str, set[str]], branches: dict[str, Convert]
 ) -> None:
-    """Warn if another record of a union fits a value as well as the chosen one, and stop checking the latter."""
+    """Raise SerializationError if another record of a union fits a value as well as the chosen one."""
     for other in [name for name, own in fields.items() if name != chosen and own == value.keys()]:
         try:
             branches[other](value)
         except Misfit:
             continue
-        fields.pop(chosen, None)
-        warnings.warn(
-            f"a dict fits both {chosen} and {other} in an Avro union, and is written as {chosen}; to choose, "
-            f"pass a tuple such as ({other!r}, fields), "
-            f'or add "{TAG}": "{other}" to the fields',
-            stacklevel=1,
+        raise SerializationError(
+            f"a dict fits both {chosen} and {other} in an Avro union; to choose, pass a tuple such as "
+            f'({other!r}, fields), or add "{TAG}": "{other}" to the fields',
+            is_mistake=True,
         )
-        return
 
 
 class IntegralCheckers(Checkers):

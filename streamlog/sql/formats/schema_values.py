@@ -21,7 +21,14 @@ from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
 from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.conversions import CHANGED
-from streamlog.sql.formats.column_decoders import Report, conformed, from_json, json_value, strings
+from streamlog.sql.formats.column_decoders import (
+    ColumnLoss,
+    Report,
+    conformed,
+    from_json,
+    json_value,
+    strings,
+)
 from streamlog.sql.formats.shape_types import type_of_shape
 from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
@@ -79,16 +86,16 @@ def as_version(values: list[Any], source: TypeShape, target: TypeShape) -> list[
     return values if convert is None else [None if value is None else convert(value) for value in values]
 
 
-def without_raw_times(value: SqlValue, shape: TypeShape) -> SqlValue:
-    """Replace the times that are outside Python's range, and so remained integers or fields, with NULL."""
+def without_raw_times(value: SqlValue, shape: TypeShape, as_text: bool = False) -> SqlValue:
+    """Replace the times that are outside Python's range, and so remained integers or fields, with NULL or text."""
     if shape.kind in _TIMES and type(value) in (int, dict):
-        return None
+        return shapes.to_json(value).decode() if as_text else None
     if isinstance(value, list):
-        return [without_raw_times(element, shape.element or shapes.ANY) for element in value]
+        return [without_raw_times(element, shape.element or shapes.ANY, as_text) for element in value]
     if isinstance(value, dict):
         fields = {field.name: field.shape for field in shape.fields}
         return {
-            name: without_raw_times(part, shape.element or fields.get(name, shapes.ANY))
+            name: without_raw_times(part, shape.element or fields.get(name, shapes.ANY), as_text)
             for name, part in value.items()
         }
     return value
@@ -246,7 +253,9 @@ class SchemaValues(ValueDecoder):
             if failed := [
                 row for row, pair in enumerate(zip(given, column, strict=True)) if loses_values(*pair)
             ]:
-                report(f"column {name} {type}", failed, given)
+                # Functions would take an integer for milliseconds.
+                written = [sql_value(without_raw_times(value, shape, as_text=True)) for value in given]
+                report(ColumnLoss(name, type), failed, written)
         if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
             if is_marking.get():

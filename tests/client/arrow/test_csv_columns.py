@@ -79,3 +79,11 @@ def test_columns_get_the_common_type_of_their_records(
 def test_column_with_a_value_that_does_not_fit_keeps_its_strings(export: Any, spec: str | None) -> None:
     with pytest.warns(UserWarning, match="'key' remain strings"):
         assert export([("9.50", "double"), ("no", spec)]).to_pylist() == ["9.50", "no"]
+
+
+@pytest.mark.parametrize("exact", [(str(2**53 + 1), "integer"), ("0.12345678901234567891", "decimal")])
+@pytest.mark.parametrize("order", [1, -1])
+def test_numbers_that_a_double_would_round_remain_strings(export: Any, exact: tuple, order: int) -> None:
+    cells = [exact, ("0.5", "double")][::order]
+    with pytest.warns(UserWarning, match="remain strings"):
+        assert export(cells).to_pylist() == [cell for cell, _ in cells]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import nullcontext
 from datetime import datetime, timezone
 from typing import Any
 
@@ -88,6 +89,35 @@ def test_mixed_fields_become_text_and_the_others_keep_their_types(
         {"zip": "07", "floor": None},
     ]
     assert (table["n"].type, table["day"].type) == (arrow.float64(), arrow.string())
+
+
+@pytest.mark.parametrize("way", ["to_arrow", "arrow_batches"])
+@pytest.mark.parametrize("partitions", [(0, 0), (0, 1), (1, 0)], ids=str)
+@pytest.mark.parametrize("format", ["json", "msgpack"])
+@pytest.mark.parametrize(
+    ("other", "is_text"), [(0.5, True), (2**63 + 1, True), (1, False), (None, False)], ids=str
+)
+def test_large_integer_is_never_rounded(cluster: Cluster, way, partitions, format, other, is_text) -> None:
+    topic = cluster.declare_topic("t", value=format, partitions=2)
+    with cluster.producer() as producer:
+        for number, partition in zip((2**53 + 1, other), partitions, strict=True):
+            producer.send(topic, {"n": number, "ids": [number], "x": 2.0**60}, partition=partition)
+    with pytest.warns(UserWarning, match="has become text") if is_text else nullcontext():
+        rows = arrow.table(getattr(topic, way)()).select(["n", "ids", "x"]).to_pylist()
+    numbers = map(str, (2**53 + 1, other)) if is_text else (2**53 + 1, other)
+    assert sorted(rows, key=str) == sorted(({"n": n, "ids": [n], "x": 2.0**60} for n in numbers), key=str)
+
+
+@pytest.mark.parametrize("way", ["to_arrow", "arrow_batches"])
+@pytest.mark.parametrize("is_declared", [True, False], ids=["handle", "name"])
+@pytest.mark.parametrize(
+    ("key", "spellings"), [(int, (b"42", b"042", b"7", b"+7")), ("json", (b"[1]", b"[ 1 ]", b"[2]", b"[2 ]"))]
+)
+def test_latest_rows_of_a_table_compare_keys_as_get_does(cluster: Cluster, way, is_declared, key, spellings):
+    topic = cluster.declare_topic("t", key=key, value="json", table=True, partitions=2)
+    send(cluster, b'{"n":1}', b'{"n":2}', b'{"n":3}', None, topic="t", keys=list(spellings), partition=0)
+    handle = topic if is_declared else cluster.topic("t")
+    assert arrow.table(getattr(handle, way)(latest=True))["n"].to_pylist() == [2]
 
 
 def test_values_that_are_not_objects_can_be_mixed(cluster: Cluster, single: Topic) -> None:
