@@ -22,7 +22,7 @@ from streamlog import config, errors
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
 from streamlog.config.option_rules import INT32_MAX, INT64_MAX
 from streamlog.core.group.group_state import VALID_PREVIOUS, State
-from streamlog.pitfalls.catalogue import AREAS
+from streamlog.pitfalls.catalogue import PITFALLS
 
 DOCS = Path(__file__).resolve().parent
 PACKAGE = DOCS.parent / "streamlog"
@@ -233,6 +233,8 @@ def is_raised(error: type[errors.StreamlogError]) -> bool:
     return any(issubclass(other, error) and other.__name__ in names_used() for other in classes())
 
 
+SEE_MESSAGE = "See the message."
+
 ADVICE = {
     "AuthenticationError": "Check `ssl.ca.location`, and that `security.protocol` matches the listener.",
     "AuthorizationError": (
@@ -252,7 +254,7 @@ ADVICE = {
         "Poll to rejoin; uncommitted records are redelivered to their new owner. Process fewer records per "
         "poll."
     ),
-    "ConfigError": "The message lists the valid values and suggests a likely correction.",
+    "ConfigError": SEE_MESSAGE,
     "IncompatibleSchemaError": "Change the fields that `.messages` names, or the subject's compatibility level.",
     "InvalidRecordStateError": "The job may run again. Renew its lock, or increase `record_lock_duration_ms`.",
     "JobFailedError": "Read the cause in the letter's headers, fix the worker and resend the letter.",
@@ -262,7 +264,7 @@ ADVICE = {
     "InvalidSchemaError": "Correct the schema, and register its references first.",
     "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
     "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",
-    "SchemaRegistryError": "Fix the cause given in the message.",
+    "SchemaRegistryError": SEE_MESSAGE,
     "SchemaRegistryUnavailableError": "Retry later. Groups, streams and sinks retry automatically.",
     "BenchmarkError": "Fix the pipeline, or change the setting that the message names.",
     "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
@@ -301,8 +303,8 @@ ADVICE = {
     "GroupIdNotFoundError": "Use a name from `cluster.groups`.",
     "GroupMaxSizeReachedError": "Use fewer members, or increase `group_max_size`.",
     "GroupSubscribedToTopicError": "Internal: only Kafka clients delete single offsets.",
-    "IllegalGenerationError": "Rejoin the group. See `CommitFailedError`, which this error causes.",
-    "IllegalStateError": "The message names the call that must come first, or the one that conflicts.",
+    "IllegalGenerationError": "Internal: the member rejoins, and a commit raises `CommitFailedError`.",
+    "IllegalStateError": SEE_MESSAGE,
     "InconsistentGroupProtocolError": "Give all members a common `group.protocol` and `partition_assignment_strategy`.",
     "IneligibleReplicaError": "Internal: the leader proposes a different ISR.",
     "InvalidGroupIdError": 'Use `cluster.consumer_group("name", ...)`.',
@@ -326,7 +328,7 @@ ADVICE = {
     ),
     "UnstableOffsetCommitError": "Internal: the consumer retries.",
     "InvalidRecordError": "Give the record a key. If another record in its batch caused the error, resend it.",
-    "InvalidReplicaAssignmentError": "The message describes the problem and the valid assignments.",
+    "InvalidReplicaAssignmentError": SEE_MESSAGE,
     "InvalidReplicationFactorError": "Use at most the number of brokers, or call `cluster.add_broker()`.",
     "InvalidRequestError": "This is a bug in the client. Please report it.",
     "InvalidSessionTimeoutError": "Use a value within the limits, or change the limits in `open`.",
@@ -365,7 +367,7 @@ ADVICE = {
     "ResourceNotFoundError": "Check the name.",
     "SerializationError": "Use the serializer that the message suggests.",
     "SimulationStalledError": "Add timeouts to the waits, or add an actor that does what they are waiting for.",
-    "SqlError": "The message shows where the error is and what is valid there.",
+    "SqlError": SEE_MESSAGE,
     "StaleBrokerEpochError": "Internal: the broker registers again.",
     "StorageError": "Check the error's cause. Close the cluster, fix the disk and reopen it.",
     "StoreForkedError": 'Open the cluster and its clients after the fork, or use the `"spawn"` start method.',
@@ -382,15 +384,15 @@ ADVICE = {
     "TransactionCoordinatorFencedError": "Internal: the new coordinator writes the marker.",
     "TopicDeletionDisabledError": "Open the cluster with `delete_topic_enable=True`.",
     "UnknownLeaderEpochError": "Internal: the follower retries.",
-    "UnknownMemberIdError": "Rejoin without a member id. See `CommitFailedError`, which this error causes.",
-    "UnknownNameError": "Use the name that the message suggests.",
+    "UnknownMemberIdError": "Internal: the member rejoins, and a commit raises `CommitFailedError`.",
+    "UnknownNameError": SEE_MESSAGE,
     "UnknownTopicIdError": "Retry, unless the topic was deleted.",
     "UnknownTopicOrPartitionError": (
         "Use a name from `cluster.topics`, create the topic, or open with `auto_create_topics=True`."
     ),
     "UnsupportedCompressionTypeError": 'Use `"zstd"`, which is always available.',
     "UnsupportedFormatError": "Upgrade streamlog.",
-    "UnsupportedOperationError": "Use the alternative that the message suggests.",
+    "UnsupportedOperationError": SEE_MESSAGE,
 }
 """Advice for every error that this version raises. The error's docstring gives the cause."""
 
@@ -834,13 +836,12 @@ def clients_table() -> Iterator[str]:
 # -- updating the pages ------------------------------------------------------------------------------------
 
 
-def warnings_tables() -> Iterator[str]:
-    for area, declared in AREAS.items():
-        yield from ("", f"## {area}", "", "| Warning | What happens | What to do |", "|---|---|---|")
-        for pitfall in declared:
-            name = f'<a id="{pitfall.name}"></a>`{pitfall.name}`'
-            yield f"| {name} | {cell(pitfall.explanation)} | {cell(pitfall.remedy)} |"
-    yield ""
+def warnings_table() -> Iterator[str]:
+    yield "| Warning | What happens | What to do |"
+    yield "|---|---|---|"
+    for pitfall in PITFALLS.values():
+        name = f'<a id="{pitfall.name}"></a>`{pitfall.name}`'
+        yield f"| {name} | {cell(pitfall.explanation)} | {cell(pitfall.remedy)} |"
 
 
 PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
@@ -850,7 +851,7 @@ PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
         "handled": lambda: error_names(lambda error: is_raised(error) and not reaches_users(error)),
         "reserved": lambda: error_names(lambda error: not is_raised(error)),
     },
-    "pitfalls.md": {"warnings": warnings_tables},
+    "pitfalls.md": {"warnings": warnings_table},
     "command-line.md": {"commands": commands},
     "api/aio.md": {"aio": aio_table},
     "internals/listener.md": {"clients": clients_table},
