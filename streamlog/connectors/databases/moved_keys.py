@@ -7,6 +7,7 @@ workers, `running.newer_records` supplies the records that this worker has not w
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from streamlog.connectors.running.key_index import Entry, KeyIndex, entry_for
@@ -51,6 +52,15 @@ class MovedKeys:
                 if not is_later and known[3] != others[at][0].partition:
                     outdated.add(id(others[at][0]))
         return outdated
+
+    def note(self, batches: Iterable[list[Record]]) -> bool:
+        """Remember records that this worker does not write, and return whether there were any."""
+        has_records = False
+        for records in batches:
+            self.find(records)
+            self.on_written()
+            has_records = True
+        return has_records
 
     def on_written(self) -> None:
         """Remember the records of the last call of `find`."""

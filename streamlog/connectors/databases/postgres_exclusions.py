@@ -30,6 +30,10 @@ _DATABASE: Final = "SELECT system_identifier::text || ':' || current_database() 
 _NAMES: Final = (
     "SELECT attnum::text, attname, attisdropped FROM pg_attribute WHERE attrelid = %s AND attnum > 0"
 )
+_DROPPED: Final = """
+SELECT attnum::text FROM pg_attribute WHERE attrelid = %s AND attisdropped AND age(xmin) >= age(%s::text::xid)
+"""
+"""The columns that a transaction or an older one has dropped."""
 
 Names = dict[str, str]
 """The names of a table's columns by number."""
@@ -64,14 +68,25 @@ class Exclusions:
             names[number]: name for number, name in self._note(oid, table, names).items() if number in names
         }
 
+    def listed_names(self, oid: int, table: str) -> list[str]:
+        """Return the listed names that a table has ever had. The log may still have a column that was dropped."""
+        return list(self._note(oid, table, self._columns(oid)[0]).values())
+
     def in_log(
-        self, oid: int, table: str, columns: Sequence[str], keys: Collection[int], published: Names
+        self,
+        oid: int,
+        table: str,
+        columns: Sequence[str],
+        keys: Collection[int],
+        published: Names,
+        transaction_id: int | None,
     ) -> list[str]:
         """Return the excluded ones of a definition in the log. `published` has the columns that the log reports now."""
         if not self._listed:
             return []
         names, count = self._columns(oid)
         excluded = self._note(oid, table, names)
+        dropped = {number for (number,) in self._connection.execute(_DROPPED, [oid, transaction_id])}
         earlier = self._last_names.get(str(oid), {})
         # A column that exists now, and has a lower number, preceded it in every definition.
         certain = sorted(int(number) for number in published if number in names)
@@ -83,7 +98,7 @@ class Exclusions:
             named = [number for number in numbers if column in (names.get(number), earlier.get(number))]
             if self._listed.matches(column, table):
                 found.append(column)
-                later = [number for number in numbers if int(number) > previous]
+                later = [number for number in numbers if int(number) > previous and number not in dropped]
                 # Unless its number is known, it was added and renamed between two lookups.
                 if known := [number for number in later if excluded.get(number) == column]:
                     # The known number may belong to a column that has taken the name since.

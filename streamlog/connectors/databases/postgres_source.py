@@ -266,7 +266,7 @@ class PostgresSource(Source):
         self._excluded.check_found(
             (
                 relation.name,
-                [*relation.columns, *catalog.exclusions.current(relation.oid, relation.name).values()],
+                [*relation.columns, *catalog.exclusions.listed_names(relation.oid, relation.name)],
             )
             for relation in relations
         )
@@ -717,6 +717,7 @@ class PostgresSource(Source):
         def logged_relation(*definition: Any) -> Relation | None:
             if self._excluded and changes.transaction is not None:  # a new column needs its number
                 wait_until_visible(connection, {changes.transaction.id})
+            definition = *definition, changes.transaction and changes.transaction.id
             if relation := catalog.logged_relation(*definition):  # the log repeats it after a migration
                 self._open_topic(relation)
                 if known.setdefault(relation.oid, relation) != relation:

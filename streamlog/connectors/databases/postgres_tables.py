@@ -232,6 +232,7 @@ class Catalog:
         types: list[int],
         modifiers: list[int],
         keys: list[int],
+        transaction_id: int | None,
     ) -> Relation | None:
         """Build a `Relation` from a definition in the log, or return `None` if the table is not captured.
 
@@ -259,7 +260,9 @@ class Catalog:
             keys=tuple(keys),
             is_key_deferrable=is_deferrable,
         )
-        excluded = self.exclusions.in_log(oid, known.name, columns, keys, table.columns_by_number)
+        excluded = self.exclusions.in_log(
+            oid, known.name, columns, keys, table.columns_by_number, transaction_id
+        )
         return _without(relation, excluded, dict(zip(columns, specs, strict=True)))
 
     def _references(self) -> list[tuple[int, int]]:

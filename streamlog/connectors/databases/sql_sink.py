@@ -29,6 +29,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 
@@ -126,6 +127,10 @@ def sql(
     return SqlSink(database, table, key, key_ignore, auto_evolve, append)
 
 
+class _Overtaken(Exception):
+    """Raised to roll back a batch, because a key's newer record has appeared in another worker's partition."""
+
+
 class SqlSink(Sink):
     """A sink that writes records as table rows."""
 
@@ -160,6 +165,8 @@ class SqlSink(Sink):
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
+        self._contested: tuple[list[Record], set[int]] | None = None
+        """The current batch and its outdated records, if other workers can write the same keys."""
         self._has_checked_keys = False
         self._appended = AppendedRecords(database)
         self._new_rows: dict[str, int] = {}
@@ -447,9 +454,7 @@ class SqlSink(Sink):
         return [fields[name] for name in target.keys] if fields.keys() >= set(target.keys) else None
 
     def note_newer_records(self, batches: Iterator[list[Record]]) -> None:
-        for records in batches:
-            self._moved_keys.find(records)
-            self._moved_keys.on_written()
+        self._moved_keys.note(batches)
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         self._write(records, positions, may_wait=False)
@@ -458,7 +463,28 @@ class SqlSink(Sink):
         return self._write(records, positions, may_wait=True)
 
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
-        moved = self._moved_keys.find(records if self.has_partitions else [])
+        try:
+            while True:
+                moved = self._moved_keys.find(records if self.has_partitions else [])
+                self._contested = (records, moved) if self.find_newer_records else None
+                with suppress(_Overtaken):
+                    return self._write_current(records, moved, positions, may_wait)
+        finally:
+            self._contested = None
+
+    def _check_not_overtaken(self) -> None:
+        """Raise `_Overtaken` if another worker may have written a newer record since the batch was prepared.
+
+        The rows are locked by now, so a record that is produced after this check is written after the batch.
+        """
+        if self._contested and self.find_newer_records and self._moved_keys.note(self.find_newer_records()):
+            records, moved = self._contested
+            if self._moved_keys.find(records) != moved:
+                raise _Overtaken
+
+    def _write_current(
+        self, records: list[Record], moved: set[int], positions: Mapping[str, int], may_wait: bool
+    ) -> bool:
         self._new_rows = {}
         if moved or not self._write_columns(records, positions):
             self._new_rows = {}
@@ -772,10 +798,17 @@ class SqlSink(Sink):
         with self._database.transaction() as connection:
             if not positions:
                 self._database.begin(connection)
+            if self._contested and self._database.name == "postgresql":
+                # A DELETE would not wait for a row that another worker has inserted and not yet committed.
+                mode = "_shared" * all(record.value is not None for record in self._contested[0])
+                connection.exec_driver_sql(
+                    f"SELECT pg_advisory_xact_lock{mode}({crc32(self._connector.encode())})"
+                )
             self._store(connection, positions)
             if defers:
                 self._database.set_constraints(connection, "DEFERRED")
             yield connection
+            self._check_not_overtaken()
         self._positions = {**self._positions, **positions}
 
     def _store(self, connection: Any, positions: Mapping[str, int]) -> None:

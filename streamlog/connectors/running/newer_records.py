@@ -23,6 +23,8 @@ class NewerRecords:
     def __init__(self, cluster: Cluster, history: SinkHistory) -> None:
         self._cluster = cluster
         self._history = history
+        self.has_other_workers = False
+        """Whether a search has met a partition that this worker lacks."""
         self._searched: dict[TopicPartition, tuple[int, range]] = {}
         """For each partition, the lowest timestamp that was looked up and the offsets that were yielded."""
 
@@ -41,6 +43,7 @@ class NewerRecords:
     ) -> Iterator[list[Record]]:
         since_ms, known = self._searched.get(tp, (None, None))
         if tp not in consumer.assignment:
+            self.has_other_workers = True
             end = consumer.end_offsets([tp])[tp]
         elif known is None:
             offsets = (record.offset for record in batch if record.partition == tp.partition)

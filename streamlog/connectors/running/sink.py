@@ -73,6 +73,8 @@ class Sink:
     """Whether a rejected record would stop the connector. The connector sets this."""
     has_partitions = True
     """Whether a topic has several partitions, so that a key may be in more than one. The connector sets this."""
+    find_newer_records: Callable[[], Iterator[list[Record]]] | None = None
+    """Continues the search for `note_newer_records`. The connector sets this if other workers have partitions."""
     creates_tables = False
     """Whether the sink implements `create_table`."""
     has_header = False

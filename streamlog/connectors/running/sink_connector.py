@@ -507,8 +507,11 @@ class SinkConnector(Connector):
         partitions = [TopicPartition(*place) for place in dict.fromkeys(map(_partition_of, records))]
         positions = self._positions.offer(self._consumer, partitions)
         self._replaced_rows.check(made, originals)
+        self._sink.find_newer_records = None
         if self._sink.has_partitions and has_keys(made):
-            self._sink.note_newer_records(self._newer.find(self._consumer, records))
+            find = partial(self._newer.find, self._consumer, records)
+            self._sink.note_newer_records(find())
+            self._sink.find_newer_records = find if self._newer.has_other_workers else None
         while True:
             try:
                 needed = self._sink.select(made, originals, positions)

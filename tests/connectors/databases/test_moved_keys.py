@@ -7,6 +7,7 @@ import time
 import pytest
 
 from streamlog import connectors
+from streamlog.connectors.databases.sql_sink import SqlSink
 from streamlog.record import TopicPartition
 from streamlog.testing import wait_until
 from tests.connectors.databases.helpers import export, run
@@ -76,3 +77,38 @@ def test_older_record_in_the_partition_of_another_worker_is_skipped(cluster, url
             write(partition, b"a", n, age_ms)
             wait_until(lambda n=partition: group.offsets().get(TopicPartition("t", n)) == 1)
     assert numbers(url) == [2]
+
+
+def race(
+    cluster, url: str, write, monkeypatch, step: str, newer: int | None, is_blocked=lambda: False
+) -> list[int]:
+    """Let a worker write a key's newer record while another is at a step of writing the older one."""
+    group = cluster.consumer_group("connect-export", ["t"])
+    write(0, b"other", 0, 30)
+    export(cluster, url, "t")
+    original, pending = getattr(SqlSink, step), [newer]
+
+    def has_committed(partition: int, offset: int) -> bool:
+        return group.offsets().get(TopicPartition("t", partition)) == offset
+
+    def overtaken(*arguments) -> None:
+        original(*arguments)
+        if pending:
+            write(1, b"a", pending.pop(), 10)
+            wait_until(lambda: has_committed(1, 1) or is_blocked())
+
+    with connectors.Worker(cluster) as first, connectors.Worker(cluster) as second:
+        for worker in first, second:
+            worker.sink("export", connectors.sql(url), ["t"])
+        wait_until(lambda: [len(member.assignment) for member in group.members()] == [1, 1])
+        monkeypatch.setattr(SqlSink, step, overtaken)
+        write(0, b"a", 1, 20)
+        wait_until(lambda: has_committed(0, 2) and has_committed(1, 1))
+    return numbers(url)
+
+
+@pytest.mark.parametrize("newer", [2, None])
+def test_record_that_another_worker_overtakes_is_skipped(
+    cluster, url: str, write, monkeypatch, newer
+) -> None:
+    assert race(cluster, url, write, monkeypatch, "note_newer_records", newer) == ([0, 2] if newer else [0])

@@ -333,3 +333,20 @@ def test_columns_follow_later_csv_rows(export, lake: Path) -> None:
     assert column(lake, "n") == ["1", "about 2"]
     assert column(lake, "day") == [datetime(2024, 3, 1), datetime(2024, 3, 1, 10)]
     assert column(lake, "price") == ["9.50", "1.50"]
+
+
+def test_sink_stops_before_a_file_whose_type_the_earlier_ones_cannot_take(
+    cluster, export, lake, tmp_path
+) -> None:
+    cluster.create_topic("t", partitions=2)
+    [first] = export({"n": 1})
+    table = pyarrow.parquet.read_table(first, partitioning=None)
+    pyarrow.parquet.write_table(table.set_column(table.column_names.index("n"), "n", [["one"]]), first)
+    content = first.read_bytes()
+    with pytest.raises(ConnectorError, match=r"type of column 'n'.*new directory"):
+        export({"n": 2, "added": 3})
+    assert files_in(lake) == [first] and first.read_bytes() == content
+    with connectors.Worker(cluster) as worker:
+        worker.sink("new", connectors.parquet(tmp_path / "new"), "t")
+        worker.run(stop_at_end=True)
+    assert sorted(row["n"] for path in files_in(tmp_path / "new") for row in rows(path)) == [1, 2]

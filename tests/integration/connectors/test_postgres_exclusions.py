@@ -106,6 +106,38 @@ def test_running_capture_that_lags_behind_a_whole_migration(people, migration):
     assert SECRET not in str(rows) and list(rows[-1]) == columns.split()
 
 
+READDED = f"ALTER TABLE t DROP password, ADD password TEXT; UPDATE t SET password = '{SECRET}'"
+LAST_COLUMN = {
+    "renamed": ([WRITE, READDED, "ALTER TABLE t RENAME password TO hash"], "id note n"),
+    "in one transaction": ([f"{WRITE}; {READDED}; ALTER TABLE t RENAME password TO hash"], "id note n"),
+    "replaced": ([WRITE, "ALTER TABLE t DROP password, ADD b TEXT"], "id note n b"),
+}
+
+
+@pytest.mark.parametrize("migration", LAST_COLUMN)
+def test_last_column_that_is_dropped_while_the_capture_lags(people, migration):
+    statements, columns = LAST_COLUMN[migration]
+    people.run("ALTER TABLE t DROP password, ADD password TEXT")
+    source = connectors.postgres(people.url, "t", exclude="password")
+    with closing(source(catch_up(source, None)[1])) as batches:
+        next(batches)
+        people.run(*statements, "UPDATE t SET n = 100")
+        rows = []
+        while not rows or rows[-1]["n"] != 100:
+            rows += [json.loads(record.value) for record in next(batches)[0]]
+    assert SECRET not in str(rows) and list(rows[-1]) == columns.split()
+
+
+@pytest.mark.parametrize("migration", LAST_COLUMN)
+def test_last_column_that_is_dropped_while_the_capture_is_stopped(cluster, people, migration):
+    statements, columns = LAST_COLUMN[migration]
+    people.run("ALTER TABLE t DROP password, ADD password TEXT")
+    copy(cluster, people.url, "t", exclude="password")
+    people.run(*statements, "UPDATE t SET n = 100")
+    copy(cluster, people.url, "t", exclude="password")
+    assert list(last_row(cluster)) == columns.split()
+
+
 @pytest.mark.parametrize("has_numbers", [True, False])
 def test_position_alone_keeps_the_exclusion(people, has_numbers):
     source = connectors.postgres(people.url, "t", exclude="t.password")

@@ -20,6 +20,7 @@ from tests.connectors.databases import (
     test_column_types,
     test_described_rows,
     test_first_types,
+    test_moved_keys,
     test_query_source,
     test_random_rows,
     test_registered_rows,
@@ -33,6 +34,10 @@ from tests.integration.connectors.sql_servers import postgresql as postgresql
 from tests.integration.connectors.sql_servers import url as url
 
 __all__ = ["cluster"]
+write = test_moved_keys.write
+test_record_that_another_worker_overtakes_is_skipped = (
+    test_moved_keys.test_record_that_another_worker_overtakes_is_skipped
+)
 
 globals().update(
     (name, test)
@@ -490,3 +495,13 @@ def test_sequence_without_privileges_is_reported(cluster, url: str, caplog) -> N
     send(cluster, "t", (None, {"id": 9}))
     export(cluster, limited, "t")
     assert run(url, "INSERT INTO t DEFAULT VALUES RETURNING id") == [(10,)]
+
+
+@only_postgresql
+def test_newer_tombstone_waits_for_another_workers_insert(cluster, url, write, monkeypatch) -> None:
+    def is_blocked() -> bool:
+        return bool(run(url, "SELECT 1 FROM pg_locks WHERE NOT granted"))
+
+    assert test_moved_keys.race(
+        cluster, url, write, monkeypatch, "_check_not_overtaken", None, is_blocked
+    ) == [0]
