@@ -20,12 +20,22 @@ class OutputTypes(msgspec.Struct, frozen=True, array_like=True, tag="output"):
     key: TypeShape | None = None
     """None unless the keys may be JSON strings."""
     value: TypeShape | None = None
+    has_plain_keys: bool = False
+    """Whether the keys are known to have no window."""
+
+    @property
+    def key_kind(self) -> str | None:
+        """The kind of the keys if SQL reads them as decimals or UUIDs."""
+        kind = self.key.kind if self.key is not None and self.has_plain_keys else None
+        return kind if kind in ("decimal", "uuid") else None
 
 
 def common_types(writers: Sequence[OutputTypes]) -> OutputTypes:
     """Combine the types of several sinks or applications that write one topic."""
     return OutputTypes(
-        _common([writer.key for writer in writers]), _common([writer.value for writer in writers])
+        key := _common([writer.key for writer in writers]),
+        _common([writer.value for writer in writers]),
+        key is not None and all(writer.has_plain_keys for writer in writers),
     )
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import make_dataclass
 from decimal import Decimal
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -21,6 +22,10 @@ NUMBERS = only(FIELDS, "int", "float", "decimal")
 
 def text(value):
     return str(msgspec.to_builtins(value))
+
+
+def as_key(value):
+    return value if isinstance(value, (Decimal, UUID)) else text(value)
 
 
 def write_output(scene, field, build, topic="results"):
@@ -76,10 +81,7 @@ def declare_owner(scene, key):
 @cells(route=REKEYED, key=COMPUTED_KEYS, is_persistent=MODES)
 def test_computed_key_is_found(scene, route, key, is_persistent):
     write_output(scene, key, route)
-    expected = sorted(map(text, key.values))
-    if key.type is Decimal and route in (REKEYED["table"], REKEYED["window_values"]):
-        expected = ["100.01", "20", "9.5"]  # A store compares these keys, so equal numbers have one spelling.
-    assert answer(scene, "SELECT key FROM results", False) == expected
+    assert answer(scene, "SELECT key FROM results", False) == sorted(map(as_key, key.values))
     query = "SELECT n AS a FROM results WHERE key = ?"
     assert answer(scene, query, is_persistent, text(key.values[1])) == [1]
 
@@ -152,7 +154,8 @@ def test_query_that_is_older_than_the_first_record(scene, warned, route, key):
 def test_unchanged_key_is_its_text(scene, key):
     scene.fill(dataclass(int), range(3), key)
     scene.run_app(lambda app: app.stream(scene.source).filter(col.n > 0).to("results"))
-    assert answer(scene, "SELECT key FROM results", False) == sorted(map(text, key.values[1:]))
+    expected = key.values[1:] if key.type is Decimal else map(text, key.values[1:])
+    assert answer(scene, "SELECT key FROM results", False) == sorted(expected)
 
 
 @cells(

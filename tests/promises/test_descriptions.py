@@ -17,7 +17,10 @@ from tests.promises.descriptions import declare_all, loaded
 def expected(request, tmp_path, monkeypatch):
     extract(request.param, tmp_path)
     monkeypatch.chdir(tmp_path)
-    return msgspec.json.decode(Path("loaded.json").read_bytes())
+    stored = msgspec.json.decode(Path("loaded.json").read_bytes())
+    for _, _, output_types, _ in stored.values():
+        output_types[3:] = output_types[3:] or [False]  # `has_plain_keys` is newer
+    return stored
 
 
 def columns(cluster, names):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from streamlog.errors import SqlError
 from tests.sql.sample_sources import cluster as cluster
 from tests.sql.typed_records import both_ways, rows, write
 
@@ -38,10 +39,20 @@ def test_lookup_in_an_aggregated_table_warns(cluster):
     assert rows(cluster, "SELECT * FROM latest ORDER BY id") == [(1, 1), (2, 1), (3, 1), (4, 1)]
 
 
-def test_join_of_booleans_numbers_and_strings_warns(cluster):
+def test_join_of_booleans_numbers_and_strings(cluster):
     cluster.create_topic("flags", partitions=2)
     query = "SELECT COUNT(*) FROM flags x JOIN flags y ON x.flag = y.flag"
     write(cluster, "flags", '{"flag": true}', '{"flag": 1}')
     assert rows(cluster, query) == [(4,)] and not cluster.sql(query).warnings
     write(cluster, "flags", '{"flag": "true"}')
-    assert "do not match 1 and 0" in cluster.sql(query).warnings[0].message
+    assert rows(cluster, query) == [(9,)]
+
+
+def test_join_of_bytes_with_an_undeclared_string_needs_its_encoding(cluster):
+    cluster.create_topic("mixed", partitions=2)
+    write(cluster, "mixed", '{"code": "Nw=="}', '{"code": 7}')
+    cluster.sql("CREATE STREAM codes (code BYTES); INSERT INTO codes VALUES (TO_BYTES('7', 'utf8'))")
+    query = "SELECT COUNT(*) FROM mixed m JOIN codes c ON {} = c.code"
+    with pytest.raises(SqlError, match="TO_BYTES"):
+        cluster.sql(query.format("m.code"))
+    assert rows(cluster, query.format("TO_BYTES(m.code, 'base64')")) == [(1,)]

@@ -192,4 +192,21 @@ def test_range_over_strings_with_different_utc_offsets(cluster):
     query = "SELECT i, COUNT(*) OVER (ORDER BY t RANGE INTERVAL 30 MINUTES PRECEDING) AS n FROM events"
     assert [row.n for row in cluster.sql(f"{query} ORDER BY i")] == [1, 1, 2, 1, 2]
     cluster.sql(f"CREATE TABLE counts AS {query}")
-    assert "not in time order" in str(cluster.sql("SELECT * FROM counts").warnings)
+    assert [row.n for row in cluster.sql("SELECT * FROM counts ORDER BY i")] == [1, 1, 2, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("kind", "query", "expected"),
+    [
+        ("STREAM", "SELECT i, ROW_NUMBER() OVER (ORDER BY t) AS n FROM events", [1, 2]),
+        ("TABLE", "SELECT i, ROW_NUMBER() OVER (ORDER BY t DESC) AS n FROM events", [2, 1]),
+        ("TABLE", "SELECT i, i AS n FROM events ORDER BY t DESC LIMIT 1", [1]),
+    ],
+)
+def test_text_event_time_is_ordered_by_its_instant(cluster, kind, query, expected):
+    cluster.sql(f"""
+        CREATE STREAM events (i INT, t STRING) WITH (partitions=2, timestamp='t');
+        INSERT INTO events VALUES (0, '2026-10-25T02:50+02:00'), (1, '2026-10-25T02:05+01:00');
+        CREATE {kind} result AS {query};
+    """)
+    assert [row.n for row in cluster.sql("SELECT * FROM result ORDER BY i")] == expected

@@ -112,15 +112,15 @@ def test_aggregation_stops_if_stored_keys_lack_a_default(cluster, step, keys, st
         count_in_two_runs(cluster, step, [[(number, key) for number in range(8)] for key in keys])
 
 
-@pytest.mark.parametrize(("column", "warnings"), [("price", 1), ("code", 1), ("number", 0)])
-def test_pull_join_warns_if_an_undeclared_key_can_have_other_spellings(cluster, column, warnings):
+@pytest.mark.parametrize("column", ["price", "code", "number"])
+def test_pull_join_finds_an_undeclared_key_of_any_type(cluster, column):
     send(cluster, b"7", 1)
     cluster.sql("""
         CREATE STREAM s (price DECIMAL(4, 1), code BYTES, number INT) WITH (partitions=2);
         INSERT INTO s VALUES (7.0, TO_BYTES('7', 'utf8'), 7)
     """)
     result = cluster.sql(f"SELECT t.n FROM s JOIN t ON s.{column} = t.key")
-    assert (len(result), str(result.warnings).count("can miss rows")) == (1 - warnings, warnings)
+    assert len(result) == 1 and not result.warnings
 
 
 def test_copying_keys_of_two_versions_needs_a_reader_schema(cluster):

@@ -238,9 +238,17 @@ def describe_output(
         describe(cluster, topic, description, replaces_own=True)
 
 
-def store_output_types(cluster: ClusterClients, topic: str, application: str, types: OutputTypes) -> None:
-    """Store the types that an application writes to an existing topic, in place of its earlier ones."""
-    _Stored(cluster, topic, warns=False).write_outputs({_OUTPUT + _digest(application.encode()): types})
+def store_output_types(
+    cluster: ClusterClients, topic: str, application: str, types: OutputTypes, *, is_start: bool = False
+) -> None:
+    """Store the types that an application writes to an existing topic, in place of its earlier ones.
+
+    At its start, an unknown type of keys does not replace the one that an earlier run has seen.
+    """
+    stored, name = _Stored(cluster, topic, warns=False), _OUTPUT + _digest(application.encode())
+    if is_start and types.key == ANY and (earlier := stored.outputs.get(name)) and earlier.key_kind:
+        types = OutputTypes(earlier.key, types.value, types.has_plain_keys)
+    stored.write_outputs({name: types})
 
 
 def output_types_of(cluster: ClusterClients, topic: str) -> OutputTypes:

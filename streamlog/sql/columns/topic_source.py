@@ -1120,7 +1120,9 @@ class TopicSource:
             if what.startswith(("the value", "the key")):
                 reject(what, 1, value, position, "cannot be decoded", advice="")
         elif what.startswith(CHANGED):
-            advice = "Give the column a wider type, and CAST it where the query is meant to round"
+            advice = (
+                "Widen the column, then CREATE OR REPLACE and REBUILD a view, or DROP and create a stream"
+            )
             reject(what.removeprefix(CHANGED), 1, value, position, "would be rounded or truncated", advice)
         elif what.column.upper() not in self.tried_columns:
             reject(what, 1, value, position, "does not fit", TRY_CAST)

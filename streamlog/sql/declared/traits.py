@@ -103,7 +103,7 @@ def output_traits(source: TopicSource, shape: TypeShape) -> Traits:
 
 
 def with_inferred_traits(source: TopicSource, row: Traits, is_pull: bool) -> Traits:
-    """Add the traits of the times that are strings, and of the decimal keys that an application has computed."""
+    """Add the traits of the times that are strings, and of the UUID keys of an event store or an application."""
     columns = dict(row.fields)
     # A persistent query recognizes its event time by name, in OVER and in the bounds of a join.
     event_time = "" if is_pull or source.event_time is None else source.event_time.column.upper()
@@ -111,9 +111,10 @@ def with_inferred_traits(source: TopicSource, row: Traits, is_pull: bool) -> Tra
         type = source.columns.get(name)
         if traits.has_times and type and not type.contains("TIMESTAMP") and name.upper() != event_time:
             columns[name] = _with_text_times(traits)
-    key = source.output_types and source.output_types.key
-    if key and key.kind == DECIMAL:
-        columns |= dict.fromkeys(filter(source.key_column, source.columns), Traits(DECIMAL, stays_text=True))
+    key = source.reading and source.reading.description.key
+    is_uuid = key is not None and key.shape.kind == UUID and key.window_ms is None and key.format != "row"
+    if is_uuid or (source.output_types and source.output_types.key_kind == UUID):
+        columns |= dict.fromkeys(filter(source.key_column, ("key", "rowkey")), Traits(UUID))
     return replace(row, fields=columns) or PLAIN
 
 

@@ -31,6 +31,8 @@ DECIMAL_ORDER: Final = "DECIMAL ORDER"
 DURATION_ORDER: Final = "DURATION ORDER"
 TIME_ORDER: Final = "TIME ORDER"
 AS_NUMBER: Final = "AS NUMBER"
+AS_DECIMAL: Final = "AS DECIMAL"
+"""The conversion to a DECIMAL without a scale, which no CAST can express."""
 WITH_ORDER: Final = "WITH ORDER"
 WITH_TIME_ORDER: Final = "WITH TIME ORDER"
 WITHOUT_ORDER: Final = "WITHOUT ORDER"
@@ -186,6 +188,7 @@ INTERNAL: Final[Definitions] = {
     DECIMAL_ORDER: (order_key, _decimal_order_type),
     DURATION_ORDER: (order_key, _duration_order_type),
     AS_NUMBER: (_as_number, lambda types: types[0] if types[0].is_number else UNKNOWN),
+    AS_DECIMAL: (decimal_of, DECIMAL),
     TIME_ORDER: (_time_key, STRING),
     WITH_ORDER: (lambda value: _with_order(order_key, value), _with_order_type),
     WITH_TIME_ORDER: (lambda value: _with_order(_time_key, value), _with_order_type),

@@ -9,6 +9,7 @@ needed only for nested values and for undeclared columns with mixed types.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -27,6 +28,7 @@ WHOLE_MAX: Final = 1 << 63
 _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
 _WRITTEN_AS_STRINGS: Final = frozenset({date, time, datetime, Decimal})
 _NUMBERS: Final = frozenset({int, float, Decimal})
+_is_number: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d{1,6})?", re.ASCII).fullmatch
 ColumnT = TypeVar("ColumnT", bound=Column)
 
 
@@ -71,6 +73,12 @@ def written_out(column: Column) -> list[bytes | None]:
     """Serialize each value for comparison. Equal values produce the same bytes."""
     nested = [trimmed(value, WHOLE_MAX) if isinstance(value, (list, dict)) else value for value in column]
     return written_keys([unified(value) for value in storable(nested, (bytes,))])
+
+
+def as_fraction(value: SqlValue, kind: type) -> SqlValue:
+    """Convert a decimal or the text of a number to `float` or `Decimal`. Return any other value unchanged."""
+    is_number = type(value) is Decimal or (type(value) is str and _is_number(value))
+    return kind(value) if is_number else value
 
 
 def comparable(values: list[SqlValue]) -> list[Any]:

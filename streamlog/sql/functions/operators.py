@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from streamlog.sql.conversions import is_strict, report_nulls
 from streamlog.sql.functions.fitting import fitted, reject_value
-from streamlog.sql.functions.identity import written_out
+from streamlog.sql.functions.identity import as_fraction, written_out
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.limits import check_length
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
@@ -122,14 +122,17 @@ def equal_doubles(left: SqlValue, right: SqlValue) -> bool:
 def _equal(left: SqlValue, right: SqlValue) -> bool:
     """Compare two values for equality.
 
-    In undeclared columns, a string equals a number if both have the same serialized form.
+    In undeclared columns, a string equals a number if both have the same serialized form. A DOUBLE or DECIMAL
+    also equals its other spellings, which an integer does not, because '007' is usually a code.
     """
     if left == right or type(left) is type(right):
         return equal_doubles(left, right)
     text, other = (left, right) if isinstance(left, str) else (right, left)
-    return (
-        isinstance(text, str) and isinstance(other, _NUMBERS) and written_out([text]) == written_out([other])
-    )
+    if not isinstance(text, str) or not isinstance(other, _NUMBERS):
+        return False
+    if not isinstance(other, int) and as_fraction(text, type(other)) == other:
+        return True
+    return written_out([text]) == written_out([other])
 
 
 def _sum(left: SqlValue, right: SqlValue) -> SqlValue:

@@ -28,7 +28,11 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
-from streamlog.sql.persistent.catalogue.application_outputs import OUTPUT_TYPES, apply_output_types
+from streamlog.sql.persistent.catalogue.application_outputs import (
+    OUTPUT_TYPES,
+    apply_output_types,
+    with_decimal_keys,
+)
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
@@ -195,8 +199,10 @@ class Planner:
     def _reading(self, topic: str, use: _Use, *, may_be_table: bool) -> Reading | None:
         """Return how to read a topic. A stored query keeps what it chose, even if that was no description."""
         if use.before is None or not use.before.query or topic not in self.inputs(use.before):
-            description = description_of(self._cluster, topic) if use.is_new else None
-            if use.is_new and use.query is not None and may_be_table:
+            if not use.is_new:
+                return None
+            description = with_decimal_keys(self._cluster, topic, description_of(self._cluster, topic))
+            if use.query is not None and may_be_table:
                 if description is not None and description.kind is not None:
                     return reading_of(description, topic, use.query, use.wants_rows)
                 table = implied_table(self._cluster, topic, description)

@@ -18,11 +18,9 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.rows import ResultWarning
 from streamlog.sql import provenance
 from streamlog.sql.columns.sort import GroupKeys, representatives
-from streamlog.sql.execution import warn
-from streamlog.sql.functions.identity import are_several
+from streamlog.sql.functions.identity import are_several, as_fraction
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.pull.range_bounds import Bound
 from streamlog.sql.pull.range_index import Evaluate, RangeIndex
@@ -32,16 +30,9 @@ from streamlog.streams.for_sql.rows import has_none
 SMALL_ROWS: Final = 100_000
 PAIRS_MAX: Final = 100_000
 """The approximate maximum number of rows in a block of joined rows."""
-_MIXED_BOOLEANS: Final = ResultWarning(
-    "a join key mixes booleans and numbers with other types, so TRUE and FALSE do not match 1 and 0 as they do "
-    "in an expression; CAST both sides to one type",
-    0,
-)
-_MIXED_STRINGS: Final = ResultWarning(
-    "a join compares undeclared strings with DOUBLE, DECIMAL or BYTES values, so it can miss rows, such as '7.50' "
-    "for 7.5; CAST both sides to one type",
-    0,
-)
+_FLAGS: Final[dict[Any, int]] = {True: 1, False: 0, "true": 1, "false": 0}
+"""TRUE equals both 1 and its text, but 1 is serialized differently."""
+_FRACTIONS: Final = {"float": float, "decimal": Decimal}
 Blocks = Iterator[tuple[int, Block]]
 
 
@@ -209,11 +200,12 @@ class KeyIndex:
 def _conversion(held: set[type], streamed: set[type]) -> str:
     """Return the conversion after which Python's equality is SQL's for the types of the two sides."""
     types = held | streamed
-    if str in held ^ streamed and (streamed if str in held else held) & {float, Decimal, bytes}:
-        warn([_MIXED_STRINGS])
+    others = set() if str not in held ^ streamed else streamed if str in held else held
     kinds = {int if kind in (float, Decimal) else kind for kind in types - {type(None)}}
+    if others & {float, Decimal} and kinds <= {str, int, bool}:
+        return "float" if float in types else "decimal"
     if {bool, int} < kinds:
-        warn([_MIXED_BOOLEANS])
+        return "flags"
     if are_several(kinds) or not kinds.isdisjoint((list, dict)):
         return "timestamp" if all(issubclass(kind, date) for kind in kinds) else "bytes"
     return "float" if {float, Decimal} <= types else ""
@@ -223,8 +215,11 @@ def _keys(columns: Sequence[Column], count: int, conversions: Sequence[str]) -> 
     """Return the hash key of each row: the value of a single column, or else a tuple."""
     converted = []
     for column, conversion in zip(columns, conversions, strict=True):
-        if conversion == "float":
-            column = [float(value) if type(value) is Decimal else value for value in column]
+        if kind := _FRACTIONS.get(conversion):
+            column = [value if type(value) is kind else as_fraction(value, kind) for value in column]
+        elif conversion == "flags":
+            column = [_FLAGS.get(value, value) if type(value) in (bool, str) else value for value in column]
+            conversion = "bytes"
         elif conversion:
             column = [to_timestamp(value) if type(value) is date else value for value in column]
         converted.append(GroupKeys([True]).of([column], count, True) if conversion == "bytes" else column)

@@ -19,8 +19,9 @@ from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named, QueryInput, filtered, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable
+from streamlog.sql.conversions import reject
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.sql.functions.types import MOMENTS, SqlType
+from streamlog.sql.functions.types import ANY, MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, JoinRanges, ResidualCondition, hash_join
@@ -192,11 +193,11 @@ class JoinedRows:
         )
         left = [name for name in needed if _number_of(name) < number]
         right = [name for name in needed if _number_of(name) == number]
-        are_times = [
-            any(rows.check(operand).type.name in MOMENTS for operand in pair)
+        types = [
+            {rows.check(operand).type.name for operand in pair}
             for pair in zip(on.left, on.right, strict=True)
         ]
-        left_keys, right_keys = (partial(_keys, rows, side, are_times) for side in (on.left, on.right))
+        left_keys, right_keys = (partial(_keys, rows, side, types) for side in (on.left, on.right))
         return hash_join(
             HashJoinInput(self._joined(number - 1, left), left, left_keys, kind in ("LEFT", "FULL")),
             HashJoinInput(self._side(number, right), right, right_keys, kind in ("RIGHT", "FULL")),
@@ -242,16 +243,29 @@ def _number_of(name: str) -> int:
 def _keys(
     rows: ExpressionEvaluator,
     expressions: Sequence[syntax.Expression],
-    are_times: Sequence[bool],
+    types: Sequence[set[str]],
     block: Block,
     count: int,
 ) -> list[Column]:
-    """Compute join key columns, converting those that are compared with a date or timestamp to timestamps."""
-    columns = [rows.compute(expression, block, count) for expression in expressions]
-    return [
-        list(map(_timestamp, column)) if is_time else column
-        for column, is_time in zip(columns, are_times, strict=True)
-    ]
+    """Compute join key columns. `types` has the names of the types on both sides, which decide their conversions."""
+    columns = []
+    for expression, names in zip(expressions, types, strict=True):
+        column = rows.compute(expression, block, count)
+        if not names.isdisjoint(MOMENTS):
+            column = list(map(_timestamp, column))
+        elif names == {"BYTES", ANY}:
+            is_key = isinstance(expression, syntax.Name) and expression.name.lower() in ("key", "rowkey")
+            column = [_bytes(value, is_key) if type(value) is str else value for value in column]
+        columns.append(column)
+    return columns
+
+
+def _bytes(text: str, is_key: bool) -> bytes | None:
+    """Return the bytes of a record key that was read as a string. Any other string has no known encoding."""
+    if is_key:
+        return text.encode()
+    reject("a join with BYTES", 1, text, None, "is a string", "Convert it, as in TO_BYTES(x, 'base64')")
+    return None
 
 
 def _timestamp(value: SqlValue) -> datetime | None:

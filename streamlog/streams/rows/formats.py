@@ -94,6 +94,8 @@ class Format:
     """Whether that step was given no `format`."""
     key_shape: Callable[[], TypeShape] | None = None
     """Returns the type of the keys that `group_by` computes."""
+    seen_type: type | None = None
+    """`Decimal` or `UUID`, if a step has computed only such keys so far."""
     key_type: Callable[[], object] | None = None
     """Returns the Python type of the keys that `rekey` or `group_by` computes, or `Any`."""
     key_topic: str | None = None

@@ -128,6 +128,17 @@ class Copartitioning:
                 repartition_topic(program.name, move.name): (move, group) for move in group.moves
             }
 
+    def on_joined(self) -> None:
+        """Withdraw this process's decisions not to repartition, because others now see it in the consumer group."""
+        author, ended = (
+            backend_of(self._cluster).own_name,
+            msgspec.json.encode(InputDecision({}, "", 0)).decode(),
+        )
+        for key, value in self._decisions.values.items() if author else ():
+            decision = msgspec.json.decode(value, type=InputDecision) if key.startswith(INPUTS) else None
+            if decision is not None and decision.author == author and not decision.partitions:
+                self._decisions.set(key, ended)
+
     def share_with(self, application: str) -> None:
         """Also route the repartition topics of the temporary application that rebuilds a store."""
         self._routes |= {

@@ -43,6 +43,11 @@ class Decisions:
             self.values |= first
             self._write({key: first[key] for key, value in remaining.items() if first[key] != value})
 
+    def set(self, key: str, value: str) -> None:
+        """Replace a value that no other process may change at this time."""
+        self._write({key: value})
+        self.values[key] = value
+
     def _write(self, entries: Mapping[str, str]) -> None:
         note_meanings(self._cluster, self._program.name, entries, input_topics(self._program))
 

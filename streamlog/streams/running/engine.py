@@ -624,6 +624,8 @@ class Engine:
             self._sorted_topics |= begun  # in offset order, some of their records would be processed again
             raise TopicsChanged
         self._has_been_assigned = True
+        if self._deployment is not None:  # a rebuild has a consumer group of its own
+            self._copartitioning.on_joined()
         assign_lookups(self._lookups.values(), self.program, self.cluster, self._reader)
         readers = self._timing.readers
         disks = self.program.run.disks

@@ -144,7 +144,7 @@ def make_topics(program: RunnableProgram, cluster: Cluster, plans: list[Subtopol
         description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)
         describe_output(cluster, topic, description, is_created=topic in missing)
         types = [find_types(cluster) for find_types in program.output_types.get(topic, [])]
-        store_output_types(cluster, topic, program.name, common_types(types))
+        store_output_types(cluster, topic, program.name, common_types(types), is_start=True)
 
 
 def widen_repartition(program: RunnableProgram, cluster: Cluster, topic: str) -> bool:

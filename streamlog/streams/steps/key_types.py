@@ -18,6 +18,7 @@ import msgspec
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.classes import find_class, name_of
 from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.streams.steps.result_types import store_computed_types
 from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
 from streamlog.values.foreign_types import python_scalar
 from streamlog.values.keys import KEY_ENCODER, NULL_KEY
@@ -62,6 +63,10 @@ class _KeyTypes:
         for kind in new:
             self._names[kind] = _described(next(key for key in keys if type(key) is kind))
             self._decoders = _decoders(list(self._names.values()))
+        if new and self._format.key_type is not None and self._format.key_type() is Any:
+            kinds = self._names.keys() - ({int, float} if Decimal in self._names else set())
+            self._format.seen_type = kinds.pop() if kinds in ({Decimal}, {UUID}) else None
+            store_computed_types(self._program)
         if self._decoders and self._names and (new or self._recorded_in != id(program.run.engine)):
             if program.topology.stores or program.topology.move_names:
                 entry = {self._entry: KEY_ENCODER.encode(list(self._names.values())).decode()}

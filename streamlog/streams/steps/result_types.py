@@ -9,18 +9,19 @@ from contextlib import suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, get_type_hints
 
-from streamlog.client.declarations.descriptions import output_types_of
+from streamlog.client.declarations.descriptions import output_types_of, store_output_types
 from streamlog.client.declared_formats import encoding_of
 from streamlog.streams.rows.expressions import Expression, fields_in
-from streamlog.streams.rows.topology import upstream_of
+from streamlog.streams.rows.topology import reached, upstream_of
 from streamlog.values.class_fields import fields_of_class, has_fields
 from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.foreign_types import union_members
-from streamlog.values.output_types import OutputTypes
+from streamlog.values.output_types import OutputTypes, common_types
 from streamlog.values.shapes import ANY, TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.rows.topology import Node
     from streamlog.streams.steps.aggregates.composite import Aggregates
@@ -65,7 +66,21 @@ def output_types(stream: AnyStream, sink: Node, cluster: Cluster) -> OutputTypes
     key = _key_shape(stream.key_format, cluster) if keeps_keys else None
     if key is not None and key.actual.kind in _WITHOUT_QUOTES:
         key = None
-    return OutputTypes(key, _value_shape(stream, sink.format))
+    same_keys = reached([sink], lambda step: () if _drops_windows(step) else step.parents)
+    has_plain_keys = not any(map(stream.program.table_nodes.get, same_keys))
+    return OutputTypes(key, _value_shape(stream, sink.format), key is not None and has_plain_keys)
+
+
+def _drops_windows(step: Node) -> bool:
+    return step.kind == "rekey" or (step.kind == "to_stream" and step.detail == "windows")
+
+
+def store_computed_types(program: Program) -> None:
+    """Store the types of all outputs again, after a step has seen the type of its keys."""
+    cluster = program.running_cluster()
+    for topic in program.output_types.keys() & cluster.topics:
+        types = [find_types(cluster) for find_types in program.output_types[topic]]
+        store_output_types(cluster, topic, program.name, common_types(types))
 
 
 def _key_shape(format: Format, cluster: Cluster) -> TypeShape | None:
@@ -74,7 +89,9 @@ def _key_shape(format: Format, cluster: Cluster) -> TypeShape | None:
             return _written_shape(given)
         return None if format.key_topic is None else output_types_of(cluster, format.key_topic).key
     computed = Any if format.key_type is None else format.key_type()
-    return _written_shape(_format_type(format.base) if computed is Any else computed)
+    if computed is Any:
+        computed = format.seen_type or _format_type(format.base)
+    return _written_shape(computed)
 
 
 def _value_shape(stream: AnyStream, format: Format | None) -> TypeShape | None:

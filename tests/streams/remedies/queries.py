@@ -163,6 +163,30 @@ def insert_into_declared_topic_repeated(shop):
     check_stream(shop, shop.remaining)
 
 
+@follows("To continue regardless")
+def input_deleted_unread(shop):
+    shop.sql("CREATE STREAM s (n INT) WITH (partitions=2); CREATE TABLE total AS SELECT SUM(n) AS n FROM s")
+    shop.sql("INSERT INTO s VALUES (1); SELECT * FROM total; PAUSE total; INSERT INTO s VALUES (10)")
+    for partition in shop.cluster.topic("s"):
+        partition.delete_records(partition.high_watermark)
+    message = shop.error(shop.sql, "INSERT INTO s VALUES (100); RESUME total; SELECT * FROM total")
+    assert "would lack 1 record" in message
+    assert list(shop.sql(quoted(message, r"ACCEPT \w+") + "; SELECT n FROM total")) == [(101,)]
+
+
+@follows("Widen the column")
+def value_would_be_rounded(shop):
+    view = "CREATE OR REPLACE TABLE large AS SELECT COUNT(*) AS n FROM sizes WHERE x > 2"
+    copy = "CREATE STREAM copy AS SELECT x + 1 AS x FROM sizes"
+    shop.sql(f"CREATE STREAM sizes (x INT) WITH (partitions=2); {view}; {copy}")
+    send(shop.cluster, "sizes", [("a", {"x": 3}), ("a", {"x": 2.5})])
+    shop.messages += map(str, shop.sql("SELECT * FROM copy; SELECT * FROM large").warnings)
+    shop.sql("CREATE OR REPLACE STREAM sizes (x DOUBLE)")
+    shop.sql(f"{view}; REBUILD large; DROP STREAM copy DELETE TOPIC; {copy}")
+    assert list(shop.sql("SELECT n FROM large")) == [(2,)]
+    assert list(shop.sql("SELECT SUM(x) FROM copy")) == [(7.5,)]
+
+
 @follows("To keep that query if it is the same", "to replace it, TERMINATE")
 def insert_replaced(shop):
     insert = f"INSERT INTO copy WITH (on_change='accept') {COPY} WHERE n >= 50"

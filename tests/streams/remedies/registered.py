@@ -102,7 +102,7 @@ def decimal_would_be_rounded(shop):
     write(shop, {"price": Decimal("1.00")}, values=serde.avro(record(field("price", cents))))
     shop.sql("CREATE STREAM t WITH (value_format='AVRO')")
     shop.sql("CREATE STREAM s (price DECIMAL(8, 3)); INSERT INTO s VALUES (1.236)")
-    insert = "INSERT INTO t WITH (on_error='raise', on_change='accept') SELECT {} FROM s; SELECT price FROM t"
+    insert = "INSERT INTO t WITH (on_error='raise') SELECT {} FROM s; SELECT price FROM t"
     shop.error(shop.sql, insert.format("price"))
     shop.sql("TERMINATE ALL")
     rows = shop.sql(insert.format("CAST(price AS DECIMAL(8, 2)) AS price"))

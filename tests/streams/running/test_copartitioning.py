@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog import Streams, col
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import TopologyChangedError
 from streamlog.streams.running import decisions
 from streamlog.streams.running.decisions import Decisions
@@ -73,6 +74,17 @@ def test_mismatch_after_the_start_is_repartitioned_while_there_is_no_state(clust
     with opened(shop.app().program) as engine:
         shop.write("crc32", "murmur2")
         catch_up(engine)
+    assert shop.matched() == list(NUMBERS)
+
+
+@pytest.mark.parametrize("join", DIRECT)
+def test_next_process_may_repartition_immediately(cluster, join, monkeypatch):
+    shop = Shop(cluster, join)
+    monkeypatch.setattr(backend_of(cluster), "own_name", "first")
+    shop.app().run(stop_at_end=True)
+    shop.write("crc32", "murmur2")
+    monkeypatch.setattr(backend_of(cluster), "own_name", "second")
+    shop.app().run(stop_at_end=True)
     assert shop.matched() == list(NUMBERS)
 
 

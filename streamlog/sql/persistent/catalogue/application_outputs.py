@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -26,15 +26,27 @@ from streamlog.sql.persistent.catalogue.described import ScalarValues
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.persistent.catalogue.keys import EITHER, QUOTED, KeyLayout
 from streamlog.sql.typedefs import Column
+from streamlog.values.descriptions import Description, Encoding
 from streamlog.values.keys import text_of, unquoted, windowed_text_of
 from streamlog.values.output_types import OutputTypes
 from streamlog.values.shapes import ANY, TypeShape
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
 
 OUTPUT_TYPES: Final = " output"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the decision."""
 _JSON_STRING: Final = TypeShape("string")
 _TEXT_KEYS: Final = KeyLayout((("key", STRING),))
 _is_quoted_integer: Final = re.compile(rb'"-?\d+"').fullmatch
+
+
+def with_decimal_keys(cluster: Cluster, topic: str, description: Description | None) -> Description | None:
+    """Add the decimal keys of an application to a topic's description, so that all their spellings are equal."""
+    described = description or Description()
+    if described.is_declared or output_types_of(cluster, topic).key_kind != "decimal":
+        return description
+    return replace(described, key=Encoding("json", TypeShape("decimal")))
 
 
 def apply_output_types(
@@ -73,7 +85,7 @@ def _decided(source: TopicSource, written: OutputTypes, has_text_keys: bool) -> 
         value = None
     elif value == ANY and (values := source.first_stored("value")):
         value = _JSON_STRING if all(text_of(data) != data for data in values) else None
-    return OutputTypes(key, value)
+    return OutputTypes(key, value, key is not None and written.has_plain_keys)
 
 
 def _are_quoted(keys: list[bytes]) -> bool:

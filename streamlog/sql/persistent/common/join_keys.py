@@ -12,6 +12,7 @@ from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
+from streamlog.sql.persistent.catalogue.keys import has_any_scale
 
 MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
@@ -26,7 +27,14 @@ def have_equal_keys(left: SqlType, right: SqlType, forms: KeyForms, table: str |
         return forms.is_earlier or left.name == "BYTES"
     if forms.has_raw_numbers and left.name == right.name:
         return True
+    if compares_decimal_text(left, right) and not forms.is_earlier:
+        return False
     return _have_equal_keys(left, right, not forms.has_raw_joins)
+
+
+def compares_decimal_text(left: SqlType, right: SqlType) -> bool:
+    """Return whether a string is compared with a decimal that has no scale, and so has no trailing zeros in a key."""
+    return {left.name, right.name} == {"STRING", "DECIMAL"} and (has_any_scale(left) or has_any_scale(right))
 
 
 def _have_equal_keys(left: SqlType, right: SqlType, is_strict: bool = True) -> bool:

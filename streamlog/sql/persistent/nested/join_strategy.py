@@ -13,12 +13,14 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
-from streamlog.sql.functions.types import ANY, BYTES, DOUBLE, TIMESTAMP, SqlType
+from streamlog.sql.functions.comparable_forms import AS_DECIMAL
+from streamlog.sql.functions.types import ANY, BYTES, DECIMAL, DOUBLE, TIMESTAMP, SqlType
 from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
+from streamlog.sql.persistent.catalogue.keys import has_any_scale
 from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext
-from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
+from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, compares_decimal_text, have_equal_keys
 from streamlog.sql.persistent.common.uuid_keys import without_respelling
 from streamlog.sql.persistent.nested.joins import join
 from streamlog.sql.persistent.nested.range_search import range_search
@@ -59,11 +61,16 @@ def joined(
         equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
     if table is not None:
         equalities = _key_of(step, clause, kind, table, right, equalities)
+    inexact = [
+        condition
+        for condition, *operands in mismatched
+        if not compares_decimal_text(*(scope.check(operand).type for operand in operands))
+    ]
     rest = [
         condition
         for condition in relation.conditions
         if not any(condition is equality[0] for equality in equalities)
-        or any(condition is equality[0] for equality in mismatched)
+        or any(condition is other for other in inexact)
     ]
     times = JoinTimes(relation.conditions, (left, right), scope)
     grace_ms = max(left.grace_ms, right.grace_ms) if clause.grace_ms is None else clause.grace_ms
@@ -146,16 +153,20 @@ def _converted(
     left = scope.check(first).type
     right = scope.check(second).type
     is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
-    is_untyped = left.name == ANY or (right.name == ANY and not is_lookup)
+    is_text = compares_decimal_text(left, right)
+    is_untyped = left.name == ANY or (right.name == ANY and not is_lookup) or is_text
     if right.name == ANY and is_lookup:
         message = f"cannot look up {left} values in a key of type ANY, where 7 and 7.0 differ; declare the key's type"
         raise step.error(condition, message)
     if not is_time and not is_untyped and not (left.is_number and right.is_number):
         raise step.error(condition, f"cannot join {left} with {right}; CAST one of them")
     common = right if is_lookup else TIMESTAMP if is_time else BYTES if BYTES in (left, right) else DOUBLE
+    common = DECIMAL if is_text and not is_lookup else common
 
     def cast(operand: syntax.Expression, type: SqlType) -> syntax.Expression:
         place = {"at": operand.at, "width": operand.width}
+        if has_any_scale(common) and not step.key_forms.is_earlier:
+            return operand if has_any_scale(type) else syntax.Call(AS_DECIMAL, (operand,), **place)
         return operand if type == common else syntax.Cast(operand, parse_type(str(common)), **place)
 
     return condition, cast(first, left), cast(second, right)

@@ -19,7 +19,6 @@ from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.types import widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.flows import ExpiryTime, RowFlow, StepContext, schema_of
-from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.over_functions import function_of
 from streamlog.sql.persistent.nested.stored_rows import (
     is_in_time_order,
@@ -53,7 +52,7 @@ def over(
             name: call if call.rows or call.span else replace(call, rows=(None, 0))
             for name, call in calls.items()
         }
-    functions = SqlOverFunctions(step, flow.schema, calls, columns)
+    functions = SqlOverFunctions(step, flow, calls, columns)
     rows, lifetime = partitioned(step, flow, first.partition_by), lifetime_of(step, flow, until)
     is_causal = all(function.is_causal for function in functions.all)
     if is_by_arrival and not is_causal:
@@ -79,8 +78,9 @@ class SqlOverFunctions:
     """The window functions of one step. Their arguments are computed for all parts of a batch together."""
 
     def __init__(
-        self, step: StepContext, schema: RowSchema, calls: Mapping[str, syntax.Over], columns: Sequence[str]
+        self, step: StepContext, flow: RowFlow, calls: Mapping[str, syntax.Over], columns: Sequence[str]
     ) -> None:
+        schema = flow.schema
         scope, order_by = step.expressions(schema), next(iter(calls.values())).order_by
         types = {name: scope.check(call).type for name, call in calls.items()}
         unsure = [
@@ -90,7 +90,6 @@ class SqlOverFunctions:
         self.schema = schema_of(
             {name: schema.columns[name] for name in columns} | types, schema.unsure.union(unsure)
         )
-        self.order = order_of(step, schema, order_by)
         before, after = (
             None if None in reaches else max(reaches)
             for reaches in zip(*(function.reach for function in self.all), strict=True)
@@ -98,6 +97,7 @@ class SqlOverFunctions:
         self.reach = before, after
         self._types = [None if name in unsure else type for name, type in types.items()]
         has_offsets = any(call.span is not None for call in calls.values())
+        self.order = order_of(step, flow, order_by, is_time=has_offsets)
         self._positions = step.rows(schema).compute(order_by[0].expression) if has_offsets else None
         variables = {name: f"v{number}" for number, name in enumerate(calls)}
         sources = {name: f"r.{field}" for name, field in schema.fields.items()} | variables

@@ -16,6 +16,7 @@ from msgspec.structs import astuple
 from streamlog._native import speedups
 from streamlog.client.serde import Serde
 from streamlog.sql import syntax
+from streamlog.sql.columns.time_strings import normalized_time
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import ANY, NESTED
 from streamlog.sql.functions.zone_marks import has_marks, with_zones
@@ -177,14 +178,19 @@ def _names(expressions: Sequence[syntax.Expression]) -> list[str]:
     return [expression.name for expression in expressions if isinstance(expression, syntax.Name)]
 
 
-def order_of(step: StepContext, schema: RowSchema, order_by: Sequence[syntax.Order]) -> SortOrder:
-    """Compile an ORDER BY clause."""
-    rows = step.rows(schema)
+def order_of(step: StepContext, flow: RowFlow, order_by: Sequence[syntax.Order], is_time: bool) -> SortOrder:
+    """Compile an ORDER BY clause. Strings are ordered by their instants if `is_time`, or if they are the event time."""
+
+    def column(expression: syntax.Expression) -> Callable[[list[Any]], list[Any]]:
+        compute = step.rows(flow.schema).compute(expression)
+        is_event_time = isinstance(expression, syntax.Name) and flow.times.get(expression.name) == (0, 0)
+        is_text = step.expressions(flow.schema).check(expression).type.name in ("STRING", ANY)
+        if not is_text or not (is_time or is_event_time):
+            return compute
+        return lambda rows: list(map(normalized_time, compute(rows)))
+
     return SortOrder(
-        *(
-            SortColumn(rows.compute(item.expression), item.is_descending, item.nulls_first)
-            for item in order_by
-        )
+        *(SortColumn(column(item.expression), item.is_descending, item.nulls_first) for item in order_by)
     )
 
 

@@ -83,7 +83,7 @@ def _ranking(step: StepContext, flow: RowFlow, spec: RankSpec) -> Ranking:
         and (spec.is_by_arrival or range_of(last.expression, flow, step.expressions(flow.schema)) is not None)
     )
     is_plain_arrival = spec.is_by_arrival and call.name == ROW_NUMBER  # The clock can go back.
-    order = SortOrder() if is_plain_arrival else order_of(step, flow.schema, call.order_by)
+    order = SortOrder() if is_plain_arrival else order_of(step, flow, call.order_by, is_time=False)
     return Ranking(order, spec.limit, call.name, prefers_later)
 
 

@@ -57,7 +57,6 @@ class QueryHooks(Hooks):
     """The rules of every application that runs a persistent query."""
 
     kind = "query"
-    accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
     publishes_errors = False  # A query has a status of its own.
     orders_tables = decodes_used_columns = rebuilds_whole = owns_outputs = converts_streams_to_tables = True
     compares_step_functions = names_aggregates = keeps_from_window_end = False
@@ -73,6 +72,7 @@ class QueryHooks(Hooks):
         super().__init__()
         self.name, self._chains = name, context.chains
         entry = context.catalogue.find(name)
+        self.accepts_gaps = entry is not None and context.planner.is_ksqldb(entry)
         if entry is not None and entry.create is not None and entry.declared.kind == "TABLE":
             self.table_output = entry.declared.topic
 
