@@ -72,12 +72,16 @@ class _Varints(dict[int, bytes]):
 def _encode_varint(number: int) -> bytes:
     if not -(1 << 63) <= number < 1 << 63:
         raise InvalidRecordError(f"{number} does not fit in 64 bits", number=number)
-    rest = (number << 1) ^ (number >> 63)
+    return unsigned_varint((number << 1) ^ (number >> 63))
+
+
+def unsigned_varint(number: int) -> bytes:
+    """Encode seven bits per byte, lowest first, with the top bit set if more follow."""
     encoded = bytearray()
-    while rest > 127:
-        encoded.append(rest & 127 | 128)
-        rest >>= 7
-    encoded.append(rest)
+    while number > 0x7F:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    encoded.append(number)
     return bytes(encoded)
 
 

@@ -26,7 +26,7 @@ from streamlog.runtime import WARNING, Logger, new_process_lock
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
-    from streamlog.pitfalls.catalogue.pitfall import Pitfall
+    from streamlog.pitfalls.catalogue import Pitfall
 
 LOGGER: Final = "streamlog.pitfalls"
 SUBJECTS_MAX: Final = 100
@@ -159,11 +159,6 @@ def ignore(cluster: object, names: frozenset[str] = frozenset()) -> None:
         _ignored[cluster] = names
 
 
-def stop_ignoring(cluster: object) -> None:
-    """Undo `ignore`. This function is idempotent."""
-    _ignored.pop(cluster, None)
-
-
 @contextmanager
 def ignored_by_command(names: frozenset[str]) -> Iterator[None]:
     """Ignore warnings while a command runs. The clusters that it opens ignore them too."""
@@ -178,7 +173,7 @@ def ignored_by_command(names: frozenset[str]) -> Iterator[None]:
 def cluster_closed(cluster: object) -> None:
     """Log the totals, and stop ignoring the warnings that a cluster was opened with."""
     log_totals()
-    stop_ignoring(cluster)
+    _ignored.pop(cluster, None)
 
 
 def is_ignored(name: str) -> bool:

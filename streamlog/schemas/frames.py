@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.format.batch_v2 import unsigned_varint
+
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
@@ -66,11 +68,7 @@ def identifier(frame: bytes) -> int | str:
 
 def varint(number: int) -> bytes:
     """Encode a non-negative number as a zigzag varint."""
-    number, data = number << 1, bytearray()
-    while number > 0x7F:
-        data.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes([*data, number])
+    return unsigned_varint(number << 1)
 
 
 def indexes_frame(indexes: Sequence[int]) -> bytes:

@@ -47,8 +47,7 @@ from streamlog.format.batch import Batch, ControlType, parse_header
 from streamlog.format.batch_header import BatchHeader
 from streamlog.format.batch_sealed import Columns
 from streamlog.storage.checkpoints import load_compacted_end, put_compacted_end
-from streamlog.storage.cleaned_transactions import AbortedTransaction as AbortedTransaction
-from streamlog.storage.cleaned_transactions import CleanedTransactions
+from streamlog.storage.cleaned_transactions import AbortedTransaction, CleanedTransactions
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
 from streamlog.storage.key_entries import EntryChanges

@@ -390,11 +390,7 @@ class Environment:
 
     def stats(self) -> EnvironmentStats:
         """Return the environment's size, limits and reader statistics."""
-        return self._call(
-            lambda engine: read_stats(
-                engine, self.location, self.disk_bytes_max, len(self._readers), self._pins()
-            )
-        )
+        return self._call(lambda engine: read_stats(engine, len(self._readers), self._pins()))
 
     def _pins(self) -> list[int]:
         if self.journal is None or self.journaled is None:

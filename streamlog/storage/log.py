@@ -37,7 +37,6 @@ from streamlog.errors import CorruptRecordError, InvalidRecordError
 from streamlog.format.batch import Batch, BatchHeader, parse_batch, parse_header
 from streamlog.format.batch_header import HEADER_LAYOUT, LENGTH_END, PREFIX_FIELDS
 from streamlog.record import OffsetAndTimestamp
-from streamlog.storage.checkpoints import CheckpointFields as CheckpointFields
 from streamlog.storage.checkpoints import LogCheckpoint as LogCheckpoint
 from streamlog.storage.checkpoints import Reader as Reader
 from streamlog.storage.checkpoints import get_extra as get_extra

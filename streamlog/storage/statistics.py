@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.storage import filesystem
-
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment
 
@@ -22,14 +20,10 @@ LIVE_SHARE_FULL: Final = 0.75
 class EnvironmentStats(msgspec.Struct, frozen=True, gc=False):
     """The size, limits and readers of an environment."""
 
-    path: str
     entries: int
     live_bytes: int  # pages that hold data; the file also contains free pages
     file_bytes: int
     map_bytes: int
-    disk_bytes_max: int | None
-    disk_free_bytes: int | None
-    last_transaction_id: int
     snapshots: int  # currently open in this process
     reader_slots: int  # in use by all processes
     oldest_reader_transactions: int  # commits since the oldest open snapshot, which pins freed pages
@@ -43,23 +37,17 @@ class OldReader(msgspec.Struct, frozen=True, gc=False):
     commits_since: int
 
 
-def read_stats(
-    engine: Any, path: str, disk_bytes_max: int | None, snapshots: int, pins: Iterable[int] = ()
-) -> EnvironmentStats:
+def read_stats(engine: Any, snapshots: int, pins: Iterable[int]) -> EnvironmentStats:
     """Collect the statistics of an `lmdb.Environment`."""
     info = engine.info()
     stat = engine.stat()
     page_bytes = stat["psize"]
     readers = _readers(engine, pins)
     return EnvironmentStats(
-        path=path,
         entries=stat["entries"],
         live_bytes=live_pages(stat) * page_bytes,
         file_bytes=(info["last_pgno"] + 1) * page_bytes,
         map_bytes=info["map_size"],
-        disk_bytes_max=disk_bytes_max,
-        disk_free_bytes=filesystem.free_bytes(path),
-        last_transaction_id=info["last_txnid"],
         snapshots=snapshots,
         reader_slots=len(readers),
         oldest_reader_transactions=info["last_txnid"] - min(readers)[0] if readers else 0,

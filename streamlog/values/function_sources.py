@@ -16,14 +16,13 @@ from typing import Any
 Definition = ast.Lambda | ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def definitions_of(code: CodeType, module_globals: dict[str, Any] | None = None) -> list[Definition]:
+def definitions_of(code: CodeType) -> list[Definition]:
     """Return the definitions from which a code object may have been compiled.
 
     There are none if the source is not available, and several if the lambdas of one line cannot be distinguished.
-    With `module_globals`, the module's loader can supply a source that is not a file, as in a ZIP archive.
     """
     linecache.checkcache(code.co_filename)
-    definitions = _definitions("".join(linecache.getlines(code.co_filename, module_globals)))
+    definitions = _definitions("".join(linecache.getlines(code.co_filename)))
     return [node for node in definitions.get(code.co_firstlineno, ()) if _could_be(node, code)]
 
 

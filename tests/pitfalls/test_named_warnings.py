@@ -7,8 +7,7 @@ import pytest
 
 import streamlog
 from streamlog import pitfalls
-from streamlog.pitfalls.catalogue import PITFALLS
-from streamlog.pitfalls.catalogue.pitfall import Pitfall
+from streamlog.pitfalls.catalogue import PITFALLS, Pitfall
 
 NAME = "records-lost"
 

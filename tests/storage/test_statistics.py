@@ -12,13 +12,10 @@ from tests.storage.builders import OwnedLog
 def test_stats_reflect_the_stored_data(environment: Environment) -> None:
     empty = environment.stats()
     assert (empty.entries, empty.live_bytes, empty.snapshots, empty.reader_slots) == (0, 0, 0, 0)
-    assert (empty.disk_bytes_max, empty.path) == (None, str(environment.path))
-    assert (empty.disk_free_bytes or 0) > 0
     OwnedLog(environment).append((b"k", b"v" * 10_000, 1))
     stats = environment.stats()
     assert stats.entries == 2
     assert 12_000 < stats.live_bytes < stats.file_bytes <= stats.map_bytes
-    assert stats.last_transaction_id == empty.last_transaction_id + 1
 
 
 def test_stats_report_the_age_of_the_oldest_reader(environment: Environment) -> None:

@@ -19,7 +19,6 @@ import msgspec
 
 from streamlog.core.transaction.transaction_events import AddPartitions as AddPartitions
 from streamlog.core.transaction.transaction_events import EndTxn as EndTxn
-from streamlog.core.transaction.transaction_events import ExpireTransactionalId as ExpireTransactionalId
 from streamlog.core.transaction.transaction_events import InitProducerId as InitProducerId
 from streamlog.core.transaction.transaction_events import MarkersWritten as MarkersWritten
 from streamlog.errors import StreamlogError

@@ -223,14 +223,14 @@ class RequestHandler:
             pending.posted_us = now_us
             self.inbox.append(pending)
 
-    def offer(self, request: object, cost_bytes: int = 0) -> Pending | None:
+    def offer(self, request: object) -> Pending | None:
         """Post a request from another broker without blocking.
 
         Return None if the handler is closed or its inbox is full: the request is dropped, as on a network.
         """
         if self.closed or len(self.inbox) >= self.requests_max:
             return None
-        pending = Pending(request, cost_bytes)
+        pending = Pending(request)
         self.inbox.append(pending)
         self.advance()
         return pending

@@ -60,7 +60,7 @@ class LogRecords:
         """Take the arguments of `ParsedLines`. `with_headers` reads the headers if text lines turn out to need them."""
         self.containers = container_lines(part.values or [])
         self.values = values = unwrapped(part.values or [], self.containers)
-        self._part = part = msgspec.structs.replace(part, values=values)
+        part = msgspec.structs.replace(part, values=values)
         self.object_rows = [at for at, value in enumerate(values) if value and value.lstrip()[:1] == b"{"]
         self.text_rows: Sequence[int] = range(len(values))
         if self.object_rows:

@@ -399,11 +399,6 @@ class Transaction:
         self._consumer = None
 
     @property
-    def patience_ms(self) -> int:
-        """The maximum time to wait for the transaction to end, in milliseconds."""
-        return self._backend.end_timeout_ms(self._ongoing)
-
-    @property
     def is_open(self) -> bool:
         """Whether the transaction has begun and has not ended."""
         return self._ongoing.has_begun and not self._has_ended

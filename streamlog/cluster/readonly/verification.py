@@ -55,7 +55,6 @@ from streamlog.storage.verification import (
     check_structure,
 )
 
-_READ_BYTES: Final = 4 * 1024 * 1024
 _HEADERS_MAX: Final = 4096
 """The number of headers read per snapshot. A long snapshot keeps the owner from reusing freed pages."""
 

@@ -434,15 +434,6 @@ class SqlSink(Sink):
             )
         return True
 
-    def has_key_as_text(self, record: Record) -> bool:
-        entry = entry_of(record)
-        target = self._targets.get(self._table or entry.table or record.topic)
-        return target is not None and any(
-            name not in target.by_column(entry.fields or {})
-            and isinstance(target.table.columns[name].type, sa.String)
-            for name in ([target.event_key] if target.event_key else target.keys)
-        )
-
     def row_fields(self, record: Record) -> list[str] | None:
         entry = entry_of(record)
         target = self._targets.get(self._table or entry.table or record.topic)

@@ -39,7 +39,6 @@ class DeclaredRows:
     ) -> None:
         """Prepare the conversion. `kept_keys` returns the stored keys whose spelling must not change."""
         self.declarations = declarations
-        self._topic = topic
         self._kept_keys = kept_keys
         self.holds_rows = value.format in ("json", "msgpack")
         self.has_fields = bool(value.shape.fields)

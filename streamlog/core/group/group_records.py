@@ -53,6 +53,7 @@ import msgspec
 from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
 from streamlog.core.kafka_types import TypesReader, TypesWriter
 from streamlog.errors import CorruptRecordError
+from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.record import TopicPartition
 
 ValueT = TypeVar("ValueT", ConsumerMember, TargetMetadata)
@@ -225,7 +226,7 @@ def encode_offset_value(committed: CommittedOffset) -> bytes:
         return b"".join(
             (
                 _FLEXIBLE_HEAD.pack(FLEXIBLE_OFFSET_VALUE_VERSION, committed.offset, committed.leader_epoch),
-                _unsigned_varint(len(metadata) + 1),
+                unsigned_varint(len(metadata) + 1),
                 metadata,
                 _INT64.pack(committed.commit_timestamp_ms),
                 _TOPIC_ID_TAG,
@@ -279,15 +280,6 @@ def _decode_flexible_offset_value(value: bytes) -> CommittedOffset:
             topic_id = value[tag_at : tag_at + size].hex()
         tag_at += size
     return CommittedOffset(offset, leader_epoch, value[at:end].decode(), commit_timestamp_ms, topic_id)
-
-
-def _unsigned_varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
 
 
 def _read_unsigned_varint(data: bytes, at: int) -> tuple[int, int]:

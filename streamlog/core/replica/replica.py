@@ -79,19 +79,6 @@ def appended(state: ReplicaState, record_offsets: int, stored_bytes: int, max_ti
     )
 
 
-def replicated(state: ReplicaState, end_offset: int, stored_bytes: int, max_timestamp: int) -> ReplicaState:
-    """Return the state after appending up to `end_offset`, without advancing the high watermark."""
-    return ReplicaState(
-        state.log_start_offset,
-        state.high_watermark,
-        end_offset,
-        state.leader_epoch,
-        state.size_bytes + stored_bytes,
-        max_timestamp if max_timestamp > state.max_timestamp else state.max_timestamp,
-        state.truncation_count,
-    )
-
-
 def committed_up_to(state: ReplicaState, epochs: EpochHistory, end: EpochEnd) -> ReplicaState:
     """Return the state with another replica's high watermark, if that is higher and the logs match up to it.
 

@@ -35,11 +35,6 @@ def _fields(key: bytes | None) -> dict[str, msgspec.Raw]:
         return {}
 
 
-def key_names(key: bytes | None) -> list[str]:
-    """Return the fields of a key, or an empty list if it is not an object."""
-    return list(_fields(key))
-
-
 def key_values(key: bytes | None, names: Sequence[str]) -> list[msgspec.Raw] | None:
     """Return the JSON of each key column, or None unless the key is an object of those columns."""
     fields = _fields(key)

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from struct import Struct, pack
 from typing import Any
 
+from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, FunctionSource, numbers
 from streamlog.wire.protocol.schema import Field
 
@@ -30,16 +31,6 @@ def compile_encoder(fields: tuple[Field, ...], version: int, is_flexible: bool) 
     source = Encoding(version, is_flexible)
     source.struct(fields, "value")
     return source.function()
-
-
-def varint(value: int) -> bytes:
-    """Encode an unsigned varint: seven bits per byte, lowest first, with the top bit set if more follow."""
-    encoded = bytearray()
-    while value > 0x7F:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
 
 
 def find_mismatch(fields: tuple[Field, ...], version: int, message: Any, path: str) -> str | None:
@@ -91,7 +82,7 @@ class Encoding(FunctionSource):
         self.line('buffers.append(b"".join(parts))')
         self.line("return buffers")
         self.lines[:0] = ["    buffers, parts = [], []", "    add = parts.append"]
-        self.objects |= {"varint": varint, "pack": pack, "one_byte": ONE_BYTE}
+        self.objects |= {"varint": unsigned_varint, "pack": pack, "one_byte": ONE_BYTE}
         return self.compiled("def encode(value):")
 
     def fixed(self, code: str, value: str) -> None:

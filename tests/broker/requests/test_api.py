@@ -17,7 +17,6 @@ VALUES: list[Any] = [
     api.WriteMarkers(7, 1, 0, True, [("t", 0)]),
     api.InitProducerId(60_000, 7),
     api.AddPartitions(7, 1, [("t", 0)]),
-    api.ExpireTransactionalId(1),
     api.MarkersWritten(7, 2, [("t", 0)]),
     api.EndTxn(7, 0, True),
     api.ShareRequest("g", DescribeShareGroup()),

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 import streamlog
-from streamlog.pitfalls.catalogue import deployments, sql, streams
+from streamlog.pitfalls.catalogue import PITFALLS
 
 REMEDY = re.compile(
     r"app\.(reset|accept)\(|\b(REBUILD|ACCEPT|RESUME|TERMINATE|PAUSE|DROP)[ ,]|OR REPLACE|once with stop_at_end"
@@ -29,12 +29,11 @@ def strings_in(node):
 
 def remedies():
     """Return the name of each warning in brackets, and the text of each other message with a remedy."""
-    found = [f"[{pitfall.name}]" for area in (deployments, sql, streams) for pitfall in area.PITFALLS]
-    found += ["[late-records]", "[records-missed]"]  # they are declared with those of workers and consumers
+    found = ["internal-topic-under-replicated"]  # the client logs it for them
     for package in ("streams", "sql"):
         for path in sorted((Path(streamlog.__file__).parent / package).rglob("*.py")):
-            found += filter(REMEDY.search, strings_in(ast.parse(path.read_text(encoding="utf-8"))))
-    return found
+            found += strings_in(ast.parse(path.read_text(encoding="utf-8")))
+    return [f"[{name}]" for name in PITFALLS if name in found] + list(filter(REMEDY.search, found))
 
 
 if __name__ == "__main__":

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.wire.protocol.codec import decode_response, encode_request, encode_response
-from streamlog.wire.protocol.encoding import varint
 
 FETCH, PRODUCE, METADATA = 1, 0, 3
 
@@ -38,7 +38,7 @@ def test_records_may_be_null_empty_or_a_single_buffer(records: Any, decoded: Any
     ("value", "encoded"), [(0, "00"), (127, "7f"), (128, "8001"), (300, "ac02"), (2**32 - 1, "ffffffff0f")]
 )
 def test_varint(value: int, encoded: str) -> None:
-    assert varint(value).hex() == encoded
+    assert unsigned_varint(value).hex() == encoded
 
 
 @pytest.mark.parametrize(

@@ -6,16 +6,16 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from streamlog.pitfalls.catalogue import AREAS, PITFALLS
+from streamlog.pitfalls.catalogue import _DECLARED, PITFALLS
 
 PACKAGE = Path(streamlog.__file__).parent
 SOURCE = "\n".join(
-    path.read_text() for path in PACKAGE.rglob("*.py") if path.parent != PACKAGE / "pitfalls/catalogue"
+    path.read_text() for path in PACKAGE.rglob("*.py") if path != PACKAGE / "pitfalls/catalogue.py"
 )
 
 
 def test_names_are_unique():
-    assert sum(map(len, AREAS.values())) == len(PITFALLS)
+    assert len(_DECLARED) == len(PITFALLS)
 
 
 @pytest.mark.parametrize("pitfall", PITFALLS.values(), ids=list(PITFALLS))
