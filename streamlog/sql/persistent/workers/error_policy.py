@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from streamlog.streams.for_sql.programs import OutputRecords
 
 OPTIONS: Final = ("on_error", "dead_letters")
-MESSAGE_CHARS_MAX: Final = 200
+MESSAGE_CHARS_MAX: Final = 500
 RECORD_OVERHEAD_BYTES: Final = 100
 """An upper bound for the headers of a batch and of its only record."""
 _MARK: Final = "_streamlog_raised_by_function"
