@@ -265,7 +265,7 @@ class Engine:
         self._lookups = lookup_contexts(program, cluster, self._timing, self._reader, self._resent)
         if self._timing.needs_polling or any(node.kind == EVERY for node in program.topology.nodes):
             engine_of(self._consumer).traffic.timers_checked_us = -1
-        self._scheduler = Scheduler(self._timing, self._reader, program, cluster)
+        self._scheduler = Scheduler(self._timing, self._reader, program, cluster, self._lookups)
         options = {"linger_ms": LINGER_MS, **any_size(cluster)}
         if not backend_of(cluster).own_name:
             options["buffer_memory"] = BUFFER_BYTES

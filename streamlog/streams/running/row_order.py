@@ -4,6 +4,8 @@
     A row can be stored after newer rows of other keys, as in a history that is sorted by key.
 
 This does not change the result of a lookup by time, which finds the replaced rows as well.
+
+A lookup of the latest row also gets a compacted table first. Its older records would otherwise find no row.
 """
 
 from __future__ import annotations
@@ -22,6 +24,8 @@ from streamlog.streams.tasks.written_times import written_times
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.time_analysis import Timing
+    from streamlog.streams.rows.topology import Node
+    from streamlog.streams.steps.joins.lookup_context import LookupContext
     from streamlog.streams.tasks.intake import Frontier, PartitionBuffer
 
 
@@ -30,12 +34,14 @@ class _Lookup(NamedTuple):
 
     Attributes:
         is_free: Whether only lookups by time depend on the order of the two topics.
+        may_lead: Whether only lookups depend on that order, and this one wants the latest row.
     """
 
     join: LookupNode
     stream: str
     table: str
     is_free: bool
+    may_lead: bool
 
 
 class RowOrder:
@@ -45,23 +51,30 @@ class RowOrder:
         awaited: The tables for whose further rows records are waiting.
     """
 
-    def __init__(self, timing: Timing, started_ms: int) -> None:
+    def __init__(self, timing: Timing, started_ms: int, contexts: Mapping[Node, LookupContext]) -> None:
         self._timing = timing
+        self._contexts = contexts
         self._started_ms = started_ms
         self._lookups: list[_Lookup] = []
         self.awaited: set[str] = set()
         for plan in timing.plans:
             joins = [node for node in plan.nodes if isinstance(node, LookupNode)]
             tables = {join: timing.lineages[join.parents[1]].topics for join in joins}
-            ordered = {topic for join in joins if join.replaced_rows is None for topic in tables[join]}
-            ordered |= timing.ordered - timing.awaited
+            unversioned = {topic for join in joins if join.replaced_rows is None for topic in tables[join]}
+            ordered = set(timing.ordered - timing.awaited)
             for node in plan.nodes:
                 if node.kind == EVERY:
                     ordered.update(plan.sources)
                 elif node in tables or (len(node.parents) > 1 and not node.is_table):
                     ordered |= timing.lineages[node].topics
             self._lookups += [
-                _Lookup(join, stream, table, table not in ordered)
+                _Lookup(
+                    join,
+                    stream,
+                    table,
+                    is_free=table not in ordered | unversioned,
+                    may_lead=table not in ordered and join.wants_latest,
+                )
                 for join in joins
                 for stream in sorted(timing.lineages[join].topics)
                 for table in sorted(tables[join] - {stream})
@@ -113,6 +126,8 @@ class RowOrder:
         self, lookup: _Lookup, stream: PartitionBuffer, times: list[int], table: PartitionBuffer
     ) -> list[int]:
         """Return the time up to which each of the next records needs rows, or nothing if that is its own time."""
+        if lookup.may_lead and times[0] < (gap_ms := self._contexts[lookup.join].gap_ms):
+            return [max(gap_ms, time_ms) for time_ms in times]
         first_ms = self._started_ms if lookup.is_free and lookup.join.is_explicit else -1
         if lookup.table not in self._timing.replayed or stream.columns is None:
             return [first_ms] * len(times) if first_ms >= 0 else []

@@ -30,9 +30,10 @@ from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Waterma
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.rows.topology import Subtopology
+    from streamlog.streams.rows.topology import Node, Subtopology
     from streamlog.streams.running.reader import InputReader
     from streamlog.streams.running.runnable import RunnableProgram
+    from streamlog.streams.steps.joins.lookup_context import LookupContext
     from streamlog.streams.tasks.task import Task
     from streamlog.streams.tasks.task_time import IdleTimeouts
 
@@ -47,7 +48,12 @@ class Scheduler:
     """
 
     def __init__(
-        self, timing: Timing, reader: InputReader, program: RunnableProgram, cluster: Cluster
+        self,
+        timing: Timing,
+        reader: InputReader,
+        program: RunnableProgram,
+        cluster: Cluster,
+        lookups: Mapping[Node, LookupContext],
     ) -> None:
         self._timing = timing
         self._reader = reader
@@ -60,7 +66,7 @@ class Scheduler:
         self._batch_records = program.options.commit_records
         self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
         self._delay_ms = program.options.input_delay_ms
-        self._rows = RowOrder(timing, runtime_of(cluster).clock.wall_ms())
+        self._rows = RowOrder(timing, runtime_of(cluster).clock.wall_ms(), lookups)
         self._tracked: set[TopicPartition] = set()
         self._generation = -1
         """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""

@@ -45,7 +45,7 @@ class LookupContext:
         self._rereader = rereader
         self._cluster = rereader.cluster
         self._is_buffered = is_buffered
-        self._sources = {} if join.wants_latest else {node.topic: node for node in join.table_sources}
+        self._sources = {node.topic: node for node in join.table_sources}
         self._is_moved = join.is_table_moved
         self._partitions: list[TopicPartition] = []
         self._finders: dict[TopicPartition, GapFinder] = {}

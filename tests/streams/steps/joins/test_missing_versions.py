@@ -148,10 +148,34 @@ def test_table_with_computed_keys(cluster, hour):
         app.run(stop_at_end=True)
 
 
-def test_processing_time_needs_no_earlier_version(cluster):
+@pytest.mark.parametrize("stream_partitions", [2, 3])
+@pytest.mark.parametrize("route", ROUTES)
+def test_lookup_of_the_latest_row_needs_no_earlier_version(cluster, route, stream_partitions):
+    pricing = edited(cluster, stream_partitions=stream_partitions if "sql" in route else 2)
+    for farm in range(8):
+        pricing.pickup(farm, 2)
+    pricing.pickup(0, 5)
+    assert pricing.run(route, versioned=False) == [50] * 9
+
+
+@pytest.mark.parametrize("route", ["python", "sql"])
+def test_lookup_of_the_latest_row_follows_a_complete_history(cluster, route):
+    pricing = Pricing(cluster)
+    for hour, cents in ((0, 40), (4, 50)):
+        pricing.price_all(hour, cents)
+        pricing.pickup(0, hour + 1)
+    assert pricing.run(route, versioned=False) == [40, 50]
+
+
+def test_lookup_of_the_latest_row_in_an_aggregate(cluster):
     pricing = edited(cluster)
     pricing.pickup(0, 2)
-    assert pricing.query("FOR SYSTEM_TIME AS OF PROCTIME() AS") != [GONE]
+    app = Streams(cluster, "paid")
+    prices = app.table(pricing.prices, versioned=False)
+    total = prices.group_by(lambda price: "all").aggregate("total", sum_(col.cents))
+    app.stream(pricing.pickups).rekey(lambda pickup: "all").join(total, lambda _, cents: cents).to("paid")
+    app.run(stop_at_end=True)
+    assert written(cluster, "paid") == [("all", 400)]
 
 
 @pytest.mark.parametrize("is_repartitioned", [False, True])
