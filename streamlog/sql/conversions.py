@@ -27,6 +27,7 @@ MISREAD: Final = "may be matched wrongly in "
 """The prefix for keys that are not compared by their values."""
 IGNORED: Final = "ignored "
 """The prefix for records that a persistent query leaves out under the rules of ksqlDB."""
+UNDECODABLE: Final = "cannot be decoded"
 TRY_CAST: Final = "To treat such values as NULL, use TRY_CAST"
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""

@@ -174,10 +174,11 @@ def test_ksqldb_dialect_keeps_null(cluster):
     assert not letters(cluster)
 
 
-def test_push_query_fails_at_the_value(cluster):
+@pytest.mark.parametrize("column", ["CAST(x AS INT)", "SUM(CAST(x AS INT))", "DISTINCT CAST(x AS INT)"])
+def test_push_query_fails_at_the_value(cluster, column):
     undeclared(cluster)
     with pytest.raises(SqlError, match="12 kg"):
-        list(cluster.sql("SELECT CAST(x AS INT) FROM items EMIT CHANGES LIMIT 3"))
+        list(cluster.sql(f"SELECT {column} FROM items EMIT CHANGES LIMIT {1 if 'SUM' in column else 3}"))
 
 
 @pytest.mark.parametrize(

@@ -52,7 +52,7 @@ from streamlog.sql import provenance
 from streamlog.sql.columns.cached_scan import Inspection, snapshot_of
 from streamlog.sql.columns.shifted_times import check_not_converted
 from streamlog.sql.columns.table_cache import Snapshot
-from streamlog.sql.conversions import CHANGED, TRY_CAST, is_strict, reject, report_nulls
+from streamlog.sql.conversions import CHANGED, TRY_CAST, UNDECODABLE, is_strict, reject, report_nulls
 from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, check_unit, check_zone, milliseconds
@@ -1118,7 +1118,7 @@ class TopicSource:
         position = self.name, part.partition, part.offsets[index]
         if not isinstance(what, ColumnLoss):
             if what.startswith(("the value", "the key")):
-                reject(what, 1, value, position, "cannot be decoded", advice="")
+                reject(what, 1, value, position, UNDECODABLE, advice="")
         elif what.startswith(CHANGED):
             advice = (
                 "Widen the column, then CREATE OR REPLACE and REBUILD a view, or DROP and create a stream"

@@ -111,7 +111,7 @@ def with_inferred_traits(source: TopicSource, row: Traits, is_pull: bool) -> Tra
         type = source.columns.get(name)
         if traits.has_times and type and not type.contains("TIMESTAMP") and name.upper() != event_time:
             columns[name] = _with_text_times(traits)
-    key = source.reading and source.reading.description.key
+    key = None if source.reading is None else source.reading.description.key
     is_uuid = key is not None and key.shape.kind == UUID and key.window_ms is None and key.format != "row"
     if is_uuid or (source.output_types and source.output_types.key_kind == UUID):
         columns |= dict.fromkeys(filter(source.key_column, ("key", "rowkey")), Traits(UUID))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -55,6 +56,8 @@ from streamlog.sql.typedefs import Parameters
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
+waiting_views: Final[ContextVar[list[str] | None]] = ContextVar("waiting_views", default=None)
+"""If a later statement of the script creates a join, the list of the new views that are to start after it."""
 _KEPT: Final = {"retention.ms": "-1"}
 """A new topic keeps its records, unless the statement sets a retention."""
 
@@ -277,7 +280,10 @@ def _start(
         entry.has_earlier_rows = replacement.keeps_earlier_rows
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
-    context.workers.start([entry])
+    if made.kind == "TABLE" and replacement is None and (waiting := waiting_views.get()) is not None:
+        waiting.append(entry.name)
+    else:
+        context.workers.start([entry])
     if made.kind == "TABLE" and (lookups := context.planner.lookups(entry)):
         sentences.append(f"It looks up {', '.join(sorted(lookups))} once for each record")
     if _waits_a_day(context, entry, made.query):

@@ -16,7 +16,8 @@ from streamlog.sql import syntax
 from streamlog.sql.execution import check_may_change
 from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts
-from streamlog.sql.statements.definitions import done
+from streamlog.sql.persistent.workers.supervisor import is_runnable
+from streamlog.sql.statements.definitions import done, waiting_views
 from streamlog.sql.statements.leftovers import earlier_inserts
 from streamlog.sql.statements.type_aliases import definition_of
 from streamlog.sql.typedefs import Parameters
@@ -56,18 +57,44 @@ class Scripts:
         inserts: list[syntax.InsertQuery] = []
         for piece in self._pieces(text):
             parts = parse_parts(piece)
-            for part in parts:
-                token = earlier_inserts.set(inserts)
-                try:
-                    rows = self._run_part(piece, part, parameters)
-                finally:
-                    earlier_inserts.reset(token)
-                if isinstance(part.statement, syntax.InsertQuery):
-                    inserts.append(part.statement)
+            for rows in self._run_parts(piece, parts, parameters, inserts):
                 yield rows
             parameters = parameters[parts[-1].parameters.stop :] if parts else parameters
         if rows is None:
             raise SqlError("the text contains no SQL statement", line=1, column=1)
+
+    def _run_parts(
+        self,
+        text: str,
+        parts: Sequence[ScriptStatement],
+        parameters: Parameters,
+        inserts: list[syntax.InsertQuery],
+    ) -> Iterator[Rows]:
+        """Run some statements. The views that precede a persistent join start after it, so that it sees every update."""
+        last_join = max((index for index, part in enumerate(parts) if _creates_join(part)), default=0)
+        views: list[str] = []
+        try:
+            for index, part in enumerate(parts):
+                tokens = earlier_inserts.set(inserts), waiting_views.set(views if index < last_join else None)
+                try:
+                    rows = self._run_part(text, part, parameters)
+                finally:
+                    earlier_inserts.reset(tokens[0])
+                    waiting_views.reset(tokens[1])
+                if isinstance(part.statement, syntax.InsertQuery):
+                    inserts.append(part.statement)
+                if index == last_join:
+                    self._start(views)
+                yield rows
+        finally:
+            self._start(views)
+
+    def _start(self, names: list[str]) -> None:
+        """Start those of some queries that later statements have not stopped, and empty the list."""
+        entries = [self._context.catalogue.find(name) for name in names]
+        names.clear()
+        if entries:
+            self._context.workers.start(entry for entry in entries if entry and is_runnable(entry))
 
     def _pieces(self, text: str) -> Iterator[str]:
         """Yield the whole text or, if it can use variables, each statement once the previous one has run."""
@@ -111,6 +138,11 @@ class Scripts:
         if self._variables.pop(name, None) is None:
             raise error_at(text, statement.at, statement.width, f"there is no variable {statement.name!r}")
         return done(f"removed {statement.name}")
+
+
+def _creates_join(part: ScriptStatement) -> bool:
+    statement = part.statement
+    return isinstance(statement, (syntax.CreateAs, syntax.InsertQuery)) and "JOIN" in statement.text.upper()
 
 
 def _substituted(text: str, start: int, end: int, replacements: Sequence[tuple[int, int, str]]) -> str:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import compress, islice, repeat
 from operator import sub
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -395,10 +396,8 @@ class LocalTableAggregate(LocalAggregate):
             if not values:
                 continue
             self._is_adding = is_new
-            given = rows.with_values(values), *others
-            keys, columns, some = (
-                self._columns(*given) if is_new else self._task.on_olds(self._columns, *given)
-            )
+            compute = partial(self._columns, rows.with_values(values), *others)
+            keys, columns, some = compute() if is_new else self._task.on_olds(compute)
             if not len(some):
                 continue
             starts = self._starts(some, columns.pop() if others else None)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from streamlog import Streams, col
+from streamlog.errors import SqlError
 from tests.sql.typed_records import memory_cluster
 from tests.streams.pricing import Pricing
 from tests.streams.scenes import warned
@@ -86,3 +87,29 @@ def test_as_of_and_windows_look_rows_up(joined, window, city):
 def test_join_with_record_metadata_is_followed(joined, aggregate):
     select = PER_CITY.replace("COUNT(*)", aggregate)
     assert cities_after_a_move(VIEWS["filtered"], joined, select=select) == ["Rome"]
+
+
+SOURCES = """
+    CREATE STREAM payments (customer STRING KEY, cents INT) WITH (partitions=2);
+    CREATE STREAM visits (customer STRING, n INT) WITH (partitions=2);
+    INSERT INTO payments (customer, cents, rowtime) VALUES ('ann', 1, 10), ('bob', 5, 15), ('ann', 2, 20), ('ann', 4, 30);
+    INSERT INTO visits (customer, n, rowtime) VALUES ('ann', 1, 11), ('bob', 2, 16), ('ann', 3, 21), ('ann', 4, 31);
+"""
+TOTALS = "CREATE TABLE totals AS SELECT customer, SUM(cents) AS cents FROM payments GROUP BY customer"
+SEEN = "CREATE STREAM seen AS SELECT v.n, t.cents FROM visits v JOIN {} t ON v.customer = t.customer"
+
+
+@pytest.mark.parametrize("joined", ["totals", "positive"])
+def test_join_finds_each_earlier_row_of_a_view_of_its_script(joined):
+    with memory_cluster() as cluster:
+        positive = "CREATE TABLE positive AS SELECT * FROM totals WHERE cents > 0"
+        cluster.sql(f"{SOURCES} {TOTALS}; {positive}; {SEEN.format(joined)}")
+        rows = cluster.sql("SELECT n, cents FROM seen ORDER BY n")
+        assert list(rows) == [(1, 1), (2, 5), (3, 3), (4, 7)] and not rows.warnings
+
+
+def test_view_starts_although_the_join_of_its_script_fails():
+    with memory_cluster() as cluster:
+        with pytest.raises(SqlError, match="missing"):
+            cluster.sql(f"{SOURCES} {TOTALS}; {SEEN.format('missing')}")
+        assert [row.state for row in cluster.sql("SHOW QUERIES")] == ["running"]

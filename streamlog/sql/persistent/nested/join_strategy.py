@@ -8,6 +8,7 @@ anything else                                             a regular join, which 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -164,7 +165,7 @@ def _converted(
     common = DECIMAL if is_text and not is_lookup else common
 
     def cast(operand: syntax.Expression, type: SqlType) -> syntax.Expression:
-        place = {"at": operand.at, "width": operand.width}
+        place: dict[str, Any] = {"at": operand.at, "width": operand.width}
         if has_any_scale(common) and not step.key_forms.is_earlier:
             return operand if has_any_scale(type) else syntax.Call(AS_DECIMAL, (operand,), **place)
         return operand if type == common else syntax.Cast(operand, parse_type(str(common)), **place)

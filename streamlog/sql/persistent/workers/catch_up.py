@@ -165,6 +165,10 @@ class CatchUp:
                 partition.high_watermark for topic in topics for partition in self.cluster.topic(topic)
             )
 
+        def has_begun(writer: CatalogueEntry) -> bool:
+            is_running = self.workers.get(writer.name) is not None or self._group(writer).runners()
+            return bool(is_running) or has_records([self._planner.output(writer)])
+
         tables = self._computed_tables(entry)
         with suppress(AuthorizationError, UnknownTopicOrPartitionError):
             if not _has_join(entry.query or "") or self.cluster.consumer_group(entry.name).offsets():
@@ -173,7 +177,7 @@ class CatchUp:
             early = tuple(
                 name
                 for name, writers in tables.items()
-                if any(has_records(self._planner.inputs(writer)) for writer in writers)
+                if any(has_records(self._planner.inputs(writer)) and has_begun(writer) for writer in writers)
             )
             if early and has_records(set(self._planner.inputs(entry)) - outputs):
                 self.statuses.update(entry.name, lambda status: replace(status, early_tables=early))

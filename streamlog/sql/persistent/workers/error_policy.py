@@ -32,6 +32,7 @@ from streamlog.sql import syntax
 from streamlog.sql.conversions import (
     CHANGED,
     IGNORED,
+    UNDECODABLE,
     Problem,
     Problems,
     Reports,
@@ -172,8 +173,7 @@ class QueryFaults(Faults):
 
         Args:
             cluster: The cluster that the query runs on.
-            entry: The persistent query, or None for a push query, which has the default policy without dead
-                letters.
+            entry: The persistent query, or None for a push query, which has no dead letters.
             inputs: The topics that the query reads.
             on_commit: Receives the counts of each committed batch that had problems.
             size_limit: Returns the current size limit of a topic that the query writes to.
@@ -197,7 +197,7 @@ class QueryFaults(Faults):
         self._inputs = inputs
         self._on_commit = on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):
-            self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))
+            self._policy = ErrorPolicy("skip", may_skip=self._may_skip)
         elif entry.on_error == "raise":
             self._policy = ErrorPolicy("raise")
         self._skipped: Problems = {}
@@ -206,6 +206,11 @@ class QueryFaults(Faults):
         self._size_limit = size_limit
         self._bytes_max: dict[str, int] = {}
         """The last known limit of each topic whose records are checked before they are written."""
+
+    def _may_skip(self, error: Exception) -> bool:
+        """Apply the default policy. A push query has no dead letters, so it fails where a pull query would."""
+        fails = self._entry is None and self.nulls.is_strict and not str(error).endswith(UNDECODABLE)
+        return not fails and not _is_from_function(error)
 
     def start_batch(self) -> None:
         super().start_batch()

@@ -24,7 +24,7 @@ from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.services.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.columns import FIELDS
-from streamlog.errors import ClosedError, SqlError
+from streamlog.errors import ClosedError, SqlError, StreamProcessingError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
@@ -338,7 +338,12 @@ def _run(engine: Engine, following: PushConsumers) -> None:
     engine.expect_no_more_input()
     idle = 0
     while idle < 2 and not following.is_closed:  # The first step may only have joined the consumer group.
-        idle = 0 if engine.step(0.0 if engine.tasks else 0.05) or not engine.tasks else idle + 1
+        try:
+            idle = 0 if engine.step(0.0 if engine.tasks else 0.05) or not engine.tasks else idle + 1
+        except StreamProcessingError as error:
+            if isinstance(error.__cause__, SqlError):
+                raise error.__cause__ from None
+            raise
 
 
 class TopicCopier:

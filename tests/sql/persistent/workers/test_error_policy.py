@@ -147,10 +147,13 @@ def test_push_query_warns_if_its_offsets_differ_from_the_topic(cluster, deleted)
     assert ["rowoffset differs" in warning.message for warning in rows.warnings] == [True] * deleted
 
 
-def test_push_query_skips_records_without_an_event_time(cluster):
-    cluster.sql("CREATE STREAM timed (id INT, at BIGINT) WITH (timestamp='at')")
+def test_push_query_skips_records_without_an_event_time_only_as_ksqldb(cluster):
+    cluster.sql("CREATE STREAM timed (id INT, at BIGINT) WITH (timestamp='at', value_format='JSON')")
     with cluster.producer() as producer:
         producer.send_many("timed", [(None, b'{"id": 1}'), (None, b'{"id": 2, "at": 5}')])
     rows = cluster.sql("SELECT id, COUNT(*) FROM timed WINDOW TUMBLING (SIZE 1 DAY) GROUP BY id EMIT CHANGES")
     assert ids(islice(rows, 1)) == [2]
     assert [(warning.count, warning.topic, warning.offset) for warning in rows.warnings] == [(1, "timed", 0)]
+    cluster.sql("CREATE OR REPLACE STREAM timed (id INT, at BIGINT) WITH (timestamp='at')")
+    with pytest.raises(StreamProcessingError, match="record 0 of timed-0"):
+        list(cluster.sql("SELECT COUNT(*) FROM timed WINDOW TUMBLING (SIZE 1 DAY) EMIT CHANGES LIMIT 1"))
