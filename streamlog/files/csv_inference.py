@@ -5,8 +5,8 @@ A column is typed only if all of those values fit. Later batches can widen the t
 cell that does not fit is a string in its own record.
 
 A column such as `1.234` or `01/02/2024` can be read in two ways. It is settled by, in this order: an option,
-another cell of the column, the other columns of the file, and then earlier files for dates, or the convention that
-goes with the delimiter for numbers. If none of these applies, the file cannot be read, and the error names
+another cell of the column, the other columns of the file, the convention that goes with the delimiter for numbers, and
+earlier files. If none of these applies, the file cannot be read, and the error names
 the option.
 """
 
@@ -246,6 +246,12 @@ class Inference:
                 return order
         elif self._delimiter != ";" and not any("," in cell for cell in cells):
             return "."
+        elif (
+            not evidence
+            and self._options.earlier_mark
+            and (mark := self._options.earlier_mark(name, self._delimiter))
+        ):
+            return mark
         has_type = self.columns[name].kind or name in (*self._declared, *self._inherited)
         _, misfits = _read(family, Column(), "dmy" if family == "date" else ".", cells)
         if name in self._text_columns or (misfits and not has_type and self._kind_of(name) == "any"):

@@ -42,6 +42,8 @@ class CsvOptions(NamedTuple):
     """Returns the kind of a column's field in the topic's class, or `"any"`. This is not a user's option."""
     earlier_order: Callable[[str], str | None] | None = None
     """Returns the date order that a column had in earlier files, if it is known. Nor is this a user's option."""
+    earlier_mark: Callable[[str, str], str | None] | None = None
+    """Returns the decimal mark that a column had in earlier files with a delimiter, in the same way."""
     states: ColumnStates | None = None
     """The types that the topic's columns have so far, or None if the file is read by itself."""
 

@@ -72,7 +72,9 @@ def had_other_options(state: dict[str, Any], options: CsvOptions) -> bool:
 
 
 def _stored_options(options: CsvOptions) -> dict[str, Any]:
-    given = options._replace(encoding=None, declared_kind=None, earlier_order=None, states=None)._asdict()
+    given = options._replace(
+        encoding=None, declared_kind=None, earlier_order=None, earlier_mark=None, states=None
+    )._asdict()
     return {name: value for name, value in given.items() if value is not None}
 
 

@@ -41,7 +41,7 @@ class DecodedRecord(Record, frozen=True):
 def parse_json(
     text: bytes,
     envelopes: bool = True,
-    warn: Callable[[str], object] | None = None,
+    on_doubt: Callable[[str], object] | None = None,
     expects_records: bool = False,
     note_time: Callable[[str, int], object] | None = None,
 ) -> Record:
@@ -54,8 +54,8 @@ def parse_json(
     Args:
         text: The document.
         envelopes: If false, every document becomes a value.
-        warn: Called with a predicate if an object that describes a record looks more like data.
-        expects_records: Whether a timestamp with a string value is taken for a record without a warning.
+        on_doubt: Called with the field names of an object that describes a record, but looks more like data.
+        expects_records: Whether a timestamp with a string value is taken for a record without doubt.
         note_time: Called with a timestamp that is a string, and with its milliseconds.
     """
     try:
@@ -67,11 +67,8 @@ def parse_json(
     stored = document.pop(STORED) if isinstance(document.get(STORED), dict) else None
     if not document or document.keys() - FIELDS:
         return Record(value=text)
-    if warn is not None and "value" in document and _resembles_data(document, expects_records):
-        warn(
-            f"has objects with only the fields {', '.join(document)}, which were read as records: only their "
-            '"value" became the record\'s value. Use --no-envelopes to store such objects whole'
-        )
+    if on_doubt is not None and "value" in document and _resembles_data(document, expects_records):
+        on_doubt(", ".join(document))
     if "value" not in document:
         raise BadLine(
             f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone, '
@@ -107,9 +104,9 @@ def _resembles_data(document: dict[str, Any], expects_records: bool) -> bool:
         return True  # these fields are dropped
     if "key" in document or "headers" in document:
         return False
-    if isinstance(document["value"], str) and expects_records:
+    if isinstance(document["value"], (dict, list, str) if expects_records else (dict, list)):
         return False
-    return "timestamp" in document or isinstance(document["value"], (int, float))
+    return "timestamp" in document
 
 
 def _excerpt(text: bytes, error: str) -> str:

@@ -232,8 +232,8 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         "--append",
         action="store_true",
         help="each input file has only new rows or corrections by --key, even under an earlier name; a SQLite file "
-        "is another database than those imported before; with --poll or a sink, the copy may keep rows "
-        "that its source no longer has, and an export has the history of a table; "
+        "is another database than those imported before; with --poll or a sink that is the only step, the copy "
+        "may keep rows that its source no longer has, and an export has the history of a table; "
         "each HTTP poll is a new observation; from kafka://, the topic may have records of its own",
     )
     parser.add_argument(
@@ -325,8 +325,22 @@ def _copy(
             if interrupts.requested is not None and isinstance(end, Source):
                 end.report_unread()
         _note_growing_files(ends, terminal)
-        worker.check()
+        _check_result(worker, is_chain=len(steps) > 1 and not are_named, is_finite=not arguments.follow)
         return interrupts.exit_code
+
+
+def _check_result(worker: Worker, is_chain: bool, is_finite: bool) -> None:
+    """Raise if a connector has failed, or has left input unread."""
+    for status in worker.status():
+        failure = worker.failures.get(status.name)
+        if is_chain and status.kind == "sink" and "--append" in str(failure):
+            raise CommandError(f"{failure}. To give --append to this sink, run it in a command of its own")
+    worker.check()
+    for status in worker.status():
+        if is_finite and status.state == "PAUSED":
+            raise CommandError(
+                f"the copy is incomplete, because a connector is paused; run `streamlog connect resume {status.name}`"
+            )
 
 
 def _reject_running(cluster: Cluster, steps: list[Step]) -> None:
@@ -489,9 +503,11 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
                 "append": arguments.append or None
             }
         is_database = "://" in source and endpoints.takes(source, "settle_ms", is_source=True)
-        if arguments.append and (
-            is_database or source.startswith(KAFKA) or endpoints.takes(target, "append")
-        ):
+        # The flag means something else to a sink, so in a chain only the source gets it.
+        is_for_sink = endpoints.takes(target, "append") and not any(
+            step.options.get("append") for step in steps
+        )
+        if arguments.append and (is_database or source.startswith(KAFKA) or is_for_sink):
             options["append"] = True
         if arguments.replace and is_database:
             options["replace"] = True

@@ -141,8 +141,11 @@ class RecordMaker:
     def _note_time(self, text: str, milliseconds: int) -> None:
         self.time_note = self.time_note or local_time_note(text, milliseconds)
 
-    def _note_envelope(self, message: str) -> None:
-        self.envelope_warning = message
+    def _note_envelope(self, fields: str) -> None:
+        self.envelope_warning = (
+            f"has objects with only the fields {fields}, which were read as records: only their "
+            '"value" became the record\'s value. Use --no-envelopes to store such objects whole'
+        )
 
     def _checked(self, key: bytes | None, value: bytes | None) -> Pair:
         if self._null is not None:

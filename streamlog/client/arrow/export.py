@@ -110,14 +110,8 @@ class TopicView:
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()
-        for option, given, allowed in (
-            ("value", value, ("json", "str", "bytes")),
-            ("key", key, ("str", "bytes")),
-        ):
-            if given not in allowed:
-                raise invalid_argument(
-                    option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
-                )
+        _check_format("value", value, ("json", "str", "bytes"))
+        _check_format("key", key, ("str", "bytes"))
         self._value = value
         self._key = key
         self._declared: dict[str, DeclaredColumn] = {}
@@ -140,8 +134,7 @@ class TopicView:
         self._has_times = False
         self._repeated: tuple[Headers, Any] | None = None
         self._mixed: set[Path] = set()
-        self._large: set[Path] = set()
-        """The fields of parsed values that have numbers among which doubles lack some integers."""
+        self._large: set[Path] = set()  # the fields with numbers that a double might round
         self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
         self._registered: Any = None
         if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
@@ -544,6 +537,13 @@ class TopicView:
                     name = f"value_{name}"
                 columns[name] = self._csv.convert(field.name, column, types)
         return self._arrow.table(columns)
+
+
+def _check_format(option: str, given: str, allowed: tuple[str, ...]) -> None:
+    if given not in allowed:
+        raise invalid_argument(
+            option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
+        )
 
 
 def _grouped(parts: Iterable[Columns]) -> Iterator[list[Columns]]:

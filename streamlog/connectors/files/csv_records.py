@@ -91,7 +91,7 @@ class CsvRecords:
         """Return whether nothing has been read yet, and the file has only complete lines without data."""
         if "layout" in self._log or not remainder.endswith(b"\n"):
             return False
-        options = self._options._replace(states=None, earlier_order=None)
+        options = self._options._replace(states=None, earlier_order=None, earlier_mark=None)
         batch = CsvReader({}, options, lambda message: None).read(remainder, False, True)
         return batch.size == len(remainder) and not (batch.values or batch.bad)
 

@@ -87,7 +87,7 @@ def files(
             becomes a record's value. This implies `format="json"`.
         key: The column, or list of columns, that becomes the record key. It requires a format or a pattern.
         replace: Whether the files together are the whole table. Changed rows are then updated, and missing ones
-            are deleted. Without `key`, a row's number is its key. It requires a format, and implies `complete`.
+            are deleted. Without `key`, a row's number is its key. It requires a format.
         null_values: The CSV cells or groups of a pattern that mean null in every column, such as `["NULL"]`.
         strip_cr: Whether to remove the carriage return from lines that have Windows line endings. By default it
             is removed, except from files that the connector has begun to copy with it.
@@ -132,7 +132,7 @@ def files(
     envelopes = envelopes and items is None and not replace
     options = FileOptions(
         format,
-        complete or replace,
+        complete,
         start,
         groups,
         csv._replace(date_order=dates.date_order),

@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.bad_rows import BadRow
 from streamlog.files.container_logs import ContainerLine, container_line, joined
 from streamlog.files.csv_options import DELIMITERS
@@ -99,8 +100,14 @@ def without_returns(records: list[Record]) -> list[Record]:
     ]
 
 
+def _reject_doubtful(fields: str) -> None:
+    raise UnsupportedOperationError(
+        f"has an object with only the fields {fields}, which may be a row or describe a record. To store it whole, add "
+        '--no-envelopes (envelopes=False). To store only its value, give it a "key", which may be null'
+    )
+
+
 def json_documents(
-    note: Callable[[str], object],
     bad_rows: list[BadRow],
     envelopes: bool = True,
     items: str | None = None,
@@ -108,8 +115,8 @@ def json_documents(
 ) -> Split:
     """Return a splitter for JSON documents and array elements, which adds invalid lines to `bad_rows`.
 
-    `note` is called for objects that resemble both data and whole records; see `parse_json` for `envelopes`, and
-    `split_documents` for `items`. If the file `may_grow`, no error policy skips an incomplete last line.
+    See `parse_json` for `envelopes`, and `split_documents` for `items`. If the file `may_grow`, no error policy skips
+    an incomplete last line.
     """
 
     def split(
@@ -123,7 +130,7 @@ def json_documents(
         if envelopes:
             # A document that describes no valid record, or that has NaN, is a value.
             with suppress(BadLine):
-                record = parse_json(text, True, note)
+                record = parse_json(text, True, _reject_doubtful)
                 return Record(
                     "", -1, -1, record.timestamp, record.key, record.value, record.headers + headers
                 )

@@ -5,8 +5,8 @@ is missing, all records are written again. If it was edited, new records are app
 The file of a table is replaced when its rows change; see `running/table_export.py`.
 
 A record's value is parsed as JSON, or else treated as a string. In CSV its fields are the columns, which come
-from the file's header or, for a new file, from the first records. Strings that a spreadsheet would interpret
-as a formula are prefixed with `'` by default.
+from the file's header or, for a new file, from the first records. A later field extends the sink's own file.
+Strings that a spreadsheet would interpret as a formula are prefixed with `'` by default.
 
 Sources: https://jsonlines.org; RFC 4180 (CSV); OWASP, CSV Injection.
 """
@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import csv
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Any, BinaryIO, Final
 
 import msgspec
@@ -183,6 +184,7 @@ class FileSink(Sink):
     ) -> None:
         self.reads = _reads(named)
         self.has_header = named.name in _SEPARATORS
+        self.creates_tables = self.has_header and not (append or named.include_keys)
         self._output = OutputFile(path, "" if (plain, "") == named[:2] else plain)
         self.appends = self._output.keeps_history = append
         self.row_counts = self._output.row_counts
@@ -193,6 +195,8 @@ class FileSink(Sink):
 
     def prepare(self, connector: str, written: Written) -> None:
         self._connector = connector
+        if not os.path.isdir(folder := os.path.dirname(self._output.path) or "."):
+            raise OutputChangedError(f"there is no directory {folder}; create it")
         self._output.positions()
         if self._format != self._named:
             _check_format(self._output.path, self._format.name, self._named, self._has_named_format)
@@ -233,6 +237,52 @@ class FileSink(Sink):
             content = self._encoder(is_new=start == 0).encode(records)
             self._output.append(file, start, content, positions, self._format)
 
+    def create_table(self, example: Record) -> None:
+        with self._output.locked() as file:
+            if not self._output.recover(file):
+                encoder = self._encoder(is_new=True)
+                self._output.append(
+                    file,
+                    0,
+                    encoder.extended_header([msgspec.structs.replace(example, key=None)]),
+                    {},
+                    self._format,
+                )
+
+    def add_columns(self, records: list[Record]) -> bool:
+        """Write the file again with further columns, unless another program has changed it.
+
+        The rows come from the file, because the topic may no longer have them.
+        """
+
+        def write(draft: BinaryIO) -> None:
+            with open_binary(self._output.path) as earlier:
+                rows = _padded(earlier, padding.encode(), end.encode())
+                draft.write(self._format.compress(header_line))
+                while chunk := b"".join(islice(rows, self.records_max)):
+                    draft.write(self._format.compress(chunk))
+
+        with self._output.locked() as file:
+            self._output.recover(file)
+            encoder = self._encoder(is_new=False)
+            width = len(encoder.header)
+            header_line = encoder.extended_header(records)
+            schemas = filter(None, map(value_schema, examples(records)))
+            known = {name: by_tag for schema in schemas for name, by_tag in schema.defaults.items()}
+            defaults = [known.get(title, {"": None}) for title in encoder.header[width:]]
+            # In a union, the default depends on each row's class.
+            if (
+                not defaults
+                or any("" not in by_tag for by_tag in defaults)
+                or self._output.obstacle_to_replacing(file)
+            ):
+                return False
+            delimiter, end = _SEPARATORS[self._format.name]
+            cells = [[None], *([by_tag[""]] for by_tag in defaults)]
+            padding = csv_rows(cells, "", delimiter, self._format.escape_formulas)
+            self._output.replace(file, write, {})
+        return True
+
     def _encoder(self, is_new: bool) -> _Encoder:
         encoder = _Encoder(self._format, self._output.layout, self._keyed_by_fields)
         encoder.path = self._output.path
@@ -272,6 +322,16 @@ class FileSink(Sink):
             positions = {**self._output.stored_positions(), **positions}
             current = rows.start(positions)
             self._output.replace(file, write, positions)
+
+
+def _padded(lines: Iterable[bytes], padding: bytes, end: bytes) -> Iterator[bytes]:
+    """Yield the rows after the header of the sink's own CSV, with more cells. A quoted newline ends no row."""
+    quotes = rows = 0
+    for line in lines:
+        quotes += line.count(b'"')
+        if rows:
+            yield line if quotes & 1 else line.removesuffix(end) + padding + end
+        rows += not quotes & 1
 
 
 def _reads(format: OutputFormat) -> str | None:
@@ -331,6 +391,12 @@ class _Encoder:
         """Return the first line of a CSV file."""
         delimiter, end = _SEPARATORS.get(self._format.name, ("", ""))
         return csv_rows([[title] for title in self.header], end, delimiter, False).encode()
+
+    def extended_header(self, records: list[Record]) -> bytes:
+        """Add the fields of some records to `header`, and return its line."""
+        self.adds_columns = True
+        self.encode(records)
+        return self.header_line()
 
     def _has_keys(self, records: list[Record]) -> bool:
         """Return whether to write keys. If so, choose their form."""

@@ -140,7 +140,11 @@ class FileSource(Source):
         """The number of rows that were left to the error policy."""
         self._has_more = False
         """Whether the latest batch had only rejected rows, so that it does not signal the end of the data."""
-        csv = options.csv._replace(declared_kind=self._declared_kind, earlier_order=self._earlier_order)
+        csv = options.csv._replace(
+            declared_kind=self._declared_kind,
+            earlier_order=self._earlier_order,
+            earlier_mark=self._earlier_mark,
+        )
         self._options = options._replace(csv=csv)
         self._seen_types: set[tuple[str, str]] = set()
         """The name and type of each column that this source has read."""
@@ -790,6 +794,18 @@ class FileSource(Source):
             return None if is_key else self._topic_types.date_order(column)
         return orders.pop() if len(orders) == 1 else None
 
+    def _earlier_mark(self, column: str, delimiter: str) -> str | None:
+        """Return the decimal mark of a column, if the earlier files with the same delimiter agree and it is no key."""
+        marks = set()
+        for state in (log.parser for log in self._logs.by_number.values() if "types" in log.parser):
+            layout = Layout(*state["layout"])
+            if layout.delimiter == delimiter and column in layout.columns:
+                known = Column.parse(state["types"][layout.columns.index(column)])
+                if known.kind in ("double", "decimal"):
+                    marks.add(known.spelling or ".")
+        is_key = column.casefold() in map(str.casefold, self._options.key)
+        return marks.pop() if len(marks) == 1 and not is_key else None
+
     def _splitter(
         self, file: ListedFile, log: Log, bad_rows: list[BadRow], is_finished: bool, is_complete: bool
     ) -> Split:
@@ -797,7 +813,7 @@ class FileSource(Source):
         note_on_file = partial(self._reports.note, file.path)
         if options.format == "json":
             may_grow = not (is_complete or compression_of(file.path))
-            return json_documents(note_on_file, bad_rows, options.envelopes, options.items, may_grow)
+            return json_documents(bad_rows, options.envelopes, options.items, may_grow)
         if options.format == "csv":
             excludes = options.excluded.matches if options.excluded else None
             reread = partial(chunks_of, file, options.csv.encoding)

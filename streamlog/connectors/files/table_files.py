@@ -2,8 +2,8 @@
 
     all rows of the files --> those that differ from the topic's --> temporary file --> tombstones, then those rows
 
-The topic is the only state. So an export may have a new name each time, and an interrupted run is completed by the
-next one. Nothing is written unless every file was read to its end, and did not change meanwhile.
+The rows are compared with the topic. So an export may have a new name each time, and an interrupted run is completed
+by the next one. Nothing is written unless every file was read to its end, and did not change meanwhile.
 """
 
 from __future__ import annotations
@@ -29,12 +29,14 @@ from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing
 from streamlog.connectors.files.file_reader import Segment
 from streamlog.connectors.files.file_source import QUIET_MS, FileSource
+from streamlog.connectors.files.source_options import FileOptions
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.row_descriptions import described_files, file_of
 from streamlog.connectors.running.source import Batch
 from streamlog.errors import ConfigError, ConnectorError, SerializationError, StreamlogError
+from streamlog.files import compression_of
 from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, column_types
 from streamlog.files.csv_layout import Layout
@@ -43,6 +45,7 @@ from streamlog.record import Record
 from streamlog.values.described_values import readable
 from streamlog.values.descriptions import EVENTS
 
+NEWLINES: Final = "has_newlines"
 SAMPLE_ROWS: Final = 1_000
 TOMBSTONES_MAX: Final = 10_000
 """The number of deletions per batch."""
@@ -54,6 +57,13 @@ class TableFiles(FileSource):
     has_own_schedule = True
     needs_conversion = False
     """The rows are converted before they are compared with those of the topic."""
+
+    def __init__(self, paths: list[str], options: FileOptions) -> None:
+        super().__init__(paths, options._replace(complete=True))
+        self._is_confirmed = options.complete
+        """Whether the user has confirmed that a last row needs no newline."""
+        self._has_newlines = False
+        """Whether every CSV file of the last import ended with a newline. A file that lacks it may be cut off."""
 
     def attach(self, destination: Destination) -> None:
         self.destination = destination
@@ -76,11 +86,13 @@ class TableFiles(FileSource):
             raise ConfigError(message, option="replace")
         destination.open_table(destination.topic)
         position = {**(position or {}), "replaces": True}
+        self._has_newlines = position.get(NEWLINES, False)
         pause = runtime_of(destination.cluster).waiter()
         listing = self.listing()
         while not IS_STOPPING.get()():
             for records in self._changes(destination, listing):
                 yield records, position
+            position = position | {NEWLINES: self._has_newlines}
             while (latest := self.listing()).files == listing.files:
                 yield [], position
             while latest.files != listing.files and not IS_STOPPING.get()():  # an export is being written
@@ -108,8 +120,10 @@ class TableFiles(FileSource):
         with TemporaryFile() as spool:
             sizes = []
             has_updates = False
+            has_newlines = self._options.format == "csv"
             for file in sorted(listing.files, key=lambda file: file.path):
                 try:
+                    has_newlines = has_newlines and self._ends_with_newline(file)
                     for rows in self._file_rows(file, numbers, columns):
                         stored = self._converted(destination, rows, misfits)
                         if changed := list(_changed(stored, earlier, keys)):
@@ -121,6 +135,7 @@ class TableFiles(FileSource):
                     return
             if self.listing().files != listing.files:
                 return
+            self._has_newlines = has_newlines
             destination.describe(destination.topic, described_files(self._options.key, is_table=True))
             if destination.misfits is not None:
                 destination.misfits += misfits
@@ -141,6 +156,20 @@ class TableFiles(FileSource):
             spool.seek(0)
             for size in sizes:
                 yield msgspec.msgpack.decode(spool.read(size), type=list[Record[bytes | None, bytes | None]])
+
+    def _ends_with_newline(self, file: ListedFile) -> bool:
+        """Return whether a file is certainly whole. Raise `ValueError` if it is not, although the last ones were."""
+        if compression_of(file.path) or not file.size:  # its reader finds a missing end
+            return True
+        with open(file.path, "rb") as content:
+            content.seek(max(0, file.size - 4))
+            is_whole = content.read(4).rstrip(b"\0").endswith((b"\n", b"\r"))  # UTF-16 and UTF-32 have zeros
+        if self._has_newlines and not (is_whole or self._is_confirmed):
+            raise ValueError(
+                "may be cut off, because it lacks the final newline that the last export had, so no rows were "
+                "replaced; if it is whole, add --complete (complete=True)"
+            )
+        return is_whole
 
     def _shared_states(self, destination: Destination, listing: Listing) -> ColumnStates | None:
         """Return the types of a table that consists of several CSV files. The rows that it replaces do not count."""

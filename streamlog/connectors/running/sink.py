@@ -134,6 +134,10 @@ class Sink:
         """
         return [column.name for column in table.added]
 
+    def add_columns(self, records: list[Record]) -> bool:
+        """Give the target the columns for which these records were rejected. Return whether it has gained any."""
+        return False
+
     def create_table(self, example: Record) -> None:
         """Create the table for a row without writing it, or else add the columns that it lacks."""
 

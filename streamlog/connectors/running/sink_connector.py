@@ -524,6 +524,8 @@ class SinkConnector(Connector):
                 export = self._export if isinstance(error, MissingColumnsError) else None
                 if export is not None and export.replaces_instead({tp.topic for tp in partitions}):
                     return True
+                if export is not None and self._sink.add_columns([record for record, _ in error.refusals]):
+                    continue
                 refused = _with_originals(error, made, originals)
                 if not refused:
                     raise ValueError("the sink raised Refused but names no record") from error

@@ -94,7 +94,7 @@ def test_flags_must_match_the_format(cli: Any) -> None:
 def test_readings_with_only_record_fields(cli: Any) -> None:
     reading = '{"timestamp":"2200-01-05T10:00:00Z","value":21.5}'
     flags = ("--create", "--format", "json")
-    assert "--no-envelopes" in cli("produce", "a", *flags, stdin=b'{"value":21.5}').err
+    assert "--no-envelopes" in cli("produce", "a", *flags, stdin=b'{"timestamp":7,"value":21.5}').err
     assert cli("produce", "b", *flags, "--no-envelopes", stdin=reading.encode()).err == ""
     assert records(cli, "b") == [(reading, None)]
 

@@ -8,10 +8,11 @@ import pytest
 
 from streamlog import Record
 from streamlog.connectors.files.file_records import json_documents, lines, rows
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files import csv_rows
 
 HEADERS = (("file", b"a"),)
-documents = json_documents(pytest.fail, [])
+documents = json_documents([])
 
 
 def split_values(
@@ -44,7 +45,7 @@ def test_lines() -> None:
 )
 def test_documents(content: bytes, found: list[bytes], left: bytes) -> None:
     bad = []
-    assert split_values(json_documents(pytest.fail, bad), content) == (found, left)
+    assert split_values(json_documents(bad), content) == (found, left)
     assert [row.text for row in bad] == [b"no JSON"] * content.count(b"no JSON")
 
 
@@ -95,13 +96,14 @@ def test_size_limit_after_an_unclosed_quote_does_not_split_a_row(monkeypatch) ->
     [
         b'{"timestamp":"2026-01-05T10:00:00Z","value":21.5}',
         b'{"timestamp":7,"value":"on"}',
-        b'{"value":3}',
         b'{"topic":"news","value":"x"}',
     ],
 )
-def test_data_that_resembles_an_envelope_is_reported(document: bytes) -> None:
-    warnings: list[str] = []
+def test_data_that_resembles_an_envelope_is_rejected(document: bytes) -> None:
     content = (document + b"\n") * 2
-    assert document not in split_values(json_documents(warnings.append, []), content)[0]
-    assert "--no-envelopes" in warnings[0]
-    assert split_values(json_documents(pytest.fail, [], envelopes=False), content) == ([document] * 2, b"")
+    with pytest.raises(UnsupportedOperationError, match="--no-envelopes"):
+        split_values(json_documents([]), content)
+    if b"topic" not in document:
+        keyed = document.replace(b"{", b'{"key":null,') + b"\n"
+        assert split_values(json_documents([]), keyed)[0] in ([b"21.5"], [b"on"])
+    assert split_values(json_documents([], envelopes=False), content) == ([document] * 2, b"")

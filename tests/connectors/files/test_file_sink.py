@@ -70,7 +70,8 @@ def test_csv_has_columns_once_there_are_fields(export) -> None:
     ] == 'a\r\n1\r\n""\r\n2\r\n'
 
 
-def test_csv_rejects_fields_without_a_column(export, cluster) -> None:
+def test_csv_of_another_program_rejects_fields_without_a_column(export, cluster, tmp_path) -> None:
+    (tmp_path / "a.csv").write_bytes(b"a\r\n")
     assert export("a.csv", b'{"a":1}') == "a\r\n1\r\n"
     with pytest.raises(ConnectorError, match="has no column 'b'; it has a"):
         export("a.csv", b'{"a":2}', b'{"a":3,"b":4}', b'{"a":5}')

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 from decimal import Decimal
 
 import pytest
@@ -44,11 +45,36 @@ def test_earlier_parquet_rows_get_the_default_of_a_new_field(cluster, tmp_path) 
     assert (columns["total"], columns["currency"]) == ([5, Decimal("0.1")], ["EUR", "USD"])
 
 
+@pytest.mark.parametrize("name", ["t.csv", "t.tsv", "t.csv.gz"])
+def test_csv_of_events_gains_columns_and_keeps_its_rows(cluster, tmp_path, name: str) -> None:
+    topic = cluster.create_topic("t", partitions=2)
+    rows = [{"a\nb": 'x\r\n"y"\n'}, {"a\nb": None}, {"snow": "4"}, {"a\nb": "z", "rain": "5", "hail": "6"}]
+    for row in rows:
+        send(cluster, "t", (None, row), partition=0)
+        copy(cluster, connectors.file(tmp_path / name))
+        topic[0].delete_records(topic[0].high_watermark)
+    with open_text(tmp_path / name, newline="") as file:
+        header, *found = csv.reader(file, delimiter="\t" if "tsv" in name else ",")
+    assert header == ["a\nb", "snow", "rain", "hail"]
+    assert found == [[row.get(title) or "" for title in header] for row in rows]
+
+
+def test_earlier_csv_rows_get_the_default_of_a_new_field(cluster, tmp_path) -> None:
+    cluster.declare_topic("t", key=int, value=Order, partitions=2).write(Order(1, 5), key=1)
+    copy(cluster, connectors.file(tmp_path / "t.csv"))
+    cluster.declare_topic("t", key=int, value=NewOrder).write(NewOrder(3, Decimal("0.1"), "USD"), key=3)
+    copy(cluster, connectors.file(tmp_path / "t.csv"))
+    assert [row["currency"] for row in csv.DictReader((tmp_path / "t.csv").read_text().splitlines())] == [
+        "EUR",
+        "USD",
+    ]
+
+
 @pytest.mark.parametrize("name", ["t.csv", "t.csv.gz"])
 def test_csv_continues_in_a_new_file_as_advised(cluster, tmp_path, name: str) -> None:
     path = tmp_path / name
     send(cluster, "t", (None, {"id": 1}))
-    copy(cluster, connectors.file(path))
+    copy(cluster, connectors.file(path, append=True))  # Such a file is never written again.
     send(cluster, "t", (None, {"id": 2}), (None, {"id": 3, "snow": 4}))
     with pytest.raises(ConnectorError, match=r"no column 'snow'.*rename the file and create an empty one"):
         copy(cluster, connectors.file(path))
