@@ -92,6 +92,7 @@ class ClassField(NamedTuple):
     annotation: Any
     default: Any
     """The default, or `NO_DEFAULT`. A factory counts only if it creates an empty collection."""
+    metadata: tuple[Any, ...] = ()
 
 
 def has_fields(cls: object) -> bool:
@@ -122,7 +123,7 @@ def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
 def _resolved_pydantic_field(cls: Any, name: str, info: Any) -> ClassField:
     value = NO_DEFAULT if info.is_required() or info.default_factory else info.default
     default = _default(value, info.default_factory)
-    return ClassField(name, _readable_name(cls, name, info), info.annotation, default)
+    return ClassField(name, _readable_name(cls, name, info), info.annotation, default, tuple(info.metadata))
 
 
 def _resolved_struct_fields(cls: Any) -> tuple[ClassField, ...]:
