@@ -5,14 +5,12 @@ It is separate from `api`, which `import streamlog` loads, so that only code tha
 
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC as CONSUMER_OFFSETS_TOPIC
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC as SHARE_STATE_TOPIC
-from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC as TRANSACTION_STATE_TOPIC
 from streamlog.core.cluster.cluster_image import ClusterImage as ClusterImage
 from streamlog.core.cluster.cluster_image import TopicImage as TopicImage
 from streamlog.core.coordinator_partition import coordinator_partition as coordinator_partition
 from streamlog.core.group.consumer_assignment import preferred_assignor as preferred_assignor
 from streamlog.core.group.consumer_members import JOIN_EPOCH as JOIN_EPOCH
 from streamlog.core.group.consumer_members import ConsumerMember as ConsumerMember
-from streamlog.core.group.consumer_members import PartitionId as PartitionId
 from streamlog.core.group.consumer_protocol import decode_assignment as decode_assignment
 from streamlog.core.group.consumer_protocol import decode_subscription as decode_subscription
 from streamlog.core.group.group_events import AwaitReplication as AwaitReplication

@@ -16,7 +16,7 @@ from streamlog.runtime.activity import PROCESS
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-__all__ = ["Flow", "FlowEdge", "FlowNode", "FlowStep", "flow_of"]
+__all__ = ["Flow", "FlowEdge", "FlowNode", "flow_of"]
 
 _CONNECTOR_TOPICS: Final = ("connect-offsets", "connect-status", "connect-configs")
 _QUEUES_TIMEOUT_MS: Final = 2_000

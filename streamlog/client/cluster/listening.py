@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from streamlog.client.admin import Listener
 from streamlog.client.cluster.queues import SHARE_GROUP
 from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.config.durations import in_unit_of
-
-if TYPE_CHECKING:
-    pass
 
 
 class ListenerMixin(ClusterClients):

@@ -19,7 +19,7 @@ from streamlog.client.queues.moved_topics import moved_topics
 from streamlog.client.queues.names import Position, letter_id, place_in, position_in
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.services.cluster_clients import admin_of
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.letters import PREFIX, is_letter
 from streamlog.client.services.queue_names import default_stem, topic_if_kept
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
@@ -56,9 +56,7 @@ def _is_free(cluster: ClusterClients, topic: str) -> bool:
     existing = cluster.topics
     if topic not in existing:  # names must differ in more than "." and "_"
         return topic.replace(".", "_") not in (name.replace(".", "_") for name in existing)
-    if description_of(cluster, topic) or "compact" in readable_config(cluster, topic).get(
-        "cleanup.policy", ""
-    ):
+    if description_of(cluster, topic) or is_compacted(cluster, topic):
         return False
     return all(is_letter(first) for partition in cluster.topic(topic) for first in partition.read(0, 1))
 
@@ -154,7 +152,7 @@ def failed_names(cluster: ClusterClients, group_id: str | None, topic: str) -> d
     version = image.topic_id, [partition.leader_epoch for partition in image.partitions]
     known = groups.get((group_id, topic), _Known())
     # Compaction removes letters without changing the first offset of their partition.
-    if known.version != version or "compact" in readable_config(cluster, topic).get("cleanup.policy", ""):
+    if known.version != version or is_compacted(cluster, topic):
         known = _Known()
     names = {}
     if known.names:

@@ -59,6 +59,11 @@ def readable_config(cluster: ClusterClients, topic: str) -> dict[str, str]:
         return {}
 
 
+def is_compacted(cluster: ClusterClients, topic: str) -> bool:
+    """Return whether a topic is compacted, or False if the user may not read its options."""
+    return "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
+
+
 def readable_broker_config(cluster: ClusterClients) -> dict[str, str]:
     """Return the options of the brokers, or an empty dict if the user may not read them."""
     try:

@@ -14,8 +14,6 @@ from streamlog.core.access.acls import CLUSTER_NAME as CLUSTER_NAME
 from streamlog.core.access.acls import Acl as Acl
 from streamlog.core.access.acls import AclFilter as AclFilter
 from streamlog.core.access.acls import Operation as Operation
-from streamlog.core.access.acls import PatternType as PatternType
-from streamlog.core.access.acls import Permission as Permission
 from streamlog.core.access.acls import ResourceType as ResourceType
 from streamlog.core.access.acls import decide_create, decide_delete
 from streamlog.core.access.authorizer import Authorizer as Authorizer

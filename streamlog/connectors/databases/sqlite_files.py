@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 
 from msgspec.structs import replace
 
 from streamlog.client.declarations.descriptions import declaration_of, describe, descriptions_of
 from streamlog.connectors.databases.topic_rows import NEW_TOPIC, TopicRows
-from streamlog.connectors.running.destination import Destination
-from streamlog.errors import ConfigError, ConnectorError, StreamlogError
+from streamlog.connectors.running.destination import Destination, kind_in_sql
+from streamlog.errors import ConfigError, ConnectorError
 from streamlog.values.descriptions import EVENTS, TABLE
 
 
@@ -60,7 +59,8 @@ def join_other_files(
     if is_same:
         describe(cluster, topic, replace(others[0], location=location), replaces_own=True)
         return False
-    kind = _stated_kind(destination, topic)
+    declared = declaration_of(cluster, topic)
+    kind = declared.kind if declared else kind_in_sql(cluster, topic)
     if kind == EVENTS:
         return True
     rows.read()
@@ -72,14 +72,3 @@ def join_other_files(
             "--replace (replace=True); if it is another, add --append (append=True)"
         )
     return True
-
-
-def _stated_kind(destination: Destination, topic: str) -> str | None:
-    """Return the kind that the user has given a topic, in a declaration or in SQL."""
-    if declared := declaration_of(destination.cluster, topic):
-        return declared.kind
-    with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
-        for kind, statement in (TABLE, "SHOW TABLES"), (EVENTS, "SHOW STREAMS"):
-            if any(row["topic"] == topic for row in destination.cluster.sql(statement)):
-                return kind
-    return None

@@ -14,16 +14,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import cached_property
 
 from msgspec.structs import replace
 
 from streamlog.client.declarations.descriptions import declaration_of
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.connectors.files.imported_keys import ImportedKeys
-from streamlog.connectors.running.destination import Destination
-from streamlog.errors import ConnectorError, SerializationError, StreamlogError
+from streamlog.connectors.running.destination import Destination, kind_in_sql
+from streamlog.errors import ConnectorError, SerializationError
 from streamlog.files.dated_names import DatedName
 from streamlog.record import Record
 from streamlog.values.descriptions import EVENTS, REPEATED, TABLE, UNIQUE, Description
@@ -58,14 +57,9 @@ class RepeatedKeys:
         declared = declaration_of(self._cluster, self._topic)
         if declared is not None and declared.kind:
             return declared.kind
-        is_compacted = "compact" in readable_config(self._cluster, self._topic).get("cleanup.policy", "")
-        if is_compacted or (self.rows.kind and not self.rows.key_use):
+        if is_compacted(self._cluster, self._topic) or (self.rows.kind and not self.rows.key_use):
             return TABLE
-        with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
-            for kind, statement in ((TABLE, "SHOW TABLES"), (EVENTS, "SHOW STREAMS")):
-                if any(row["topic"] == self._topic for row in self._cluster.sql(statement)):
-                    return kind
-        return None
+        return kind_in_sql(self._cluster, self._topic)
 
     @property
     def is_table(self) -> bool:

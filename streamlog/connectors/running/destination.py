@@ -31,10 +31,10 @@ from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
-from streamlog.errors import ConnectorError
+from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files.column_types import types_of
 from streamlog.files.source_tables import SourceTable
-from streamlog.values.descriptions import FILES, Description, Encoding
+from streamlog.values.descriptions import EVENTS, FILES, TABLE, Description, Encoding
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -281,3 +281,12 @@ class Destination:
             or f"topic {topic}" in position
             or (name, written) == (self.connector, self.topic)
         }
+
+
+def kind_in_sql(cluster: Cluster, topic: str) -> str | None:
+    """Return `TABLE` or `EVENTS` if SQL has a table or stream on a topic."""
+    with suppress(StreamlogError):  # the user may not be allowed to read SQL's catalogue
+        for kind, statement in (TABLE, "SHOW TABLES"), (EVENTS, "SHOW STREAMS"):
+            if any(row["topic"] == topic for row in cluster.sql(statement)):
+                return kind
+    return None

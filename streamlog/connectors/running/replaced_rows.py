@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from streamlog.client.declarations.descriptions import description_of, descriptions_of
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.flow_registry import components
 from streamlog.client.services.sql_exports import sql_export
 from streamlog.connectors.running.key_index import KeyIndex, entry_for
@@ -139,13 +139,9 @@ def is_table(cluster: Cluster, topic: str) -> bool:
     """Return whether a topic is described as a table, or has no known kind and is compacted or imported by key."""
     if (description := description_of(cluster, topic)) and description.kind:
         return description.kind == TABLE
-    if _is_compacted(cluster, topic) or (description is not None and has_row_keys(cluster, topic)):
+    if is_compacted(cluster, topic) or (description is not None and has_row_keys(cluster, topic)):
         return True
     return (sql := sql_export(cluster, [topic])) is not None and sql.has_table()
-
-
-def _is_compacted(cluster: Cluster, topic: str) -> bool:
-    return "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
 
 
 def _holds_updates(cluster: Cluster, topic: str) -> bool:
@@ -158,7 +154,7 @@ def _holds_updates(cluster: Cluster, topic: str) -> bool:
         return any(
             writer.detail in ("SQL query", "HTTP")
             or any(step.store for step in writer.steps)
-            or any(_is_compacted(cluster, name) for name in writer.inputs if name in cluster.topics)
+            or any(is_compacted(cluster, name) for name in writer.inputs if name in cluster.topics)
             for writer in components(cluster).values()
             if topic in writer.outputs
         )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.reading.compacted_offsets import is_compacted_after
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.internals import is_remote
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
@@ -127,7 +127,7 @@ def warn_of_compacted_streams(program: ProgramBuilder, cluster: Cluster, facts: 
         topic for topic, known in (manifest.inputs if manifest else {}).items() if known.may_be_compacted
     }
     for topic in sorted((streams - accepted - program.table_topics) & {tp.topic for tp in facts.committed}):
-        if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
+        if not is_compacted(cluster, topic):
             continue
         partitions = [partition.topic_partition for partition in cluster.topic(topic)]
         with suppress(StreamlogError):  # the run itself waits for a leader, and reports corrupt records
@@ -159,7 +159,7 @@ def has_lost_rows(program: ProgramBuilder, store: str) -> bool:
 
 def _has_holes(cluster: Cluster, topic: str) -> bool:
     """Return whether compaction may have removed records of a topic."""
-    if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
+    if not is_compacted(cluster, topic):
         return False
     if not is_remote(cluster):
         return any(is_compacted_after(cluster, part.topic_partition, 0) for part in cluster.topic(topic))

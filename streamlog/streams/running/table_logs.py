@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streamlog.client.declarations.default_retention import default_retention_ms
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.rows.topology import changelog_topic
 
@@ -34,7 +34,7 @@ def _needs_changelog(program: Program, cluster: Cluster, store: str, topic: str)
         return True  # its rows would be missing after a restart
     table = program.topology.stores[store][1]
     is_copied = any(node.kind == "to" and table in node.parents for node in program.topology.nodes)
-    if is_copied and "compact" in readable_config(cluster, topic).get("cleanup.policy", ""):
+    if is_copied and is_compacted(cluster, topic):
         return True  # only its earlier rows can show that tombstones were removed unread
     if not any(partition.log_start_offset for partition in cluster.topic(topic)):
         return False

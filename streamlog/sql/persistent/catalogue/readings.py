@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.flow_registry import components
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
 from streamlog.files.change_headers import is_change, replaces_rows
@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 def implied_table(cluster: Cluster, topic: str, description: Description | None) -> Description | None:
     """Describe a topic of unknown kind as a table if it is compacted, or is the output of only a streams table."""
     with suppress(AuthorizationError, UnknownTopicOrPartitionError):
-        is_compacted = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
-        if is_compacted or (description is None and _is_table_output(cluster, topic)):
+        if is_compacted(cluster, topic) or (description is None and _is_table_output(cluster, topic)):
             return replace(description or Description(), kind=TABLE)
     return None
 
