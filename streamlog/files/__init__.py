@@ -33,7 +33,7 @@ Report = Callable[[str, str], None]
 COMPRESSIONS: Final = {
     ".gz": "gzip", ".gzip": "gzip", ".bz2": "bzip2", ".xz": "xz", ".zst": "zstd", ".zstd": "zstd",
 }  # fmt: skip
-_MODULES: Final = {"gzip": "gzip", "bzip2": "bz2", "xz": "lzma"}
+MODULES: Final = {"gzip": "gzip", "bzip2": "bz2", "xz": "lzma", "zstd": "zstandard"}
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _CHUNK_BYTES: Final = 1 << 18
 _ZSTD_STEP_BYTES: Final = 1 << 9
@@ -161,7 +161,7 @@ def _decompressed(chunks: Iterator[bytes], compression: str, name: str) -> Itera
         if compression == "zstd":
             yield from _zstd_frames(chunks)
         else:
-            with import_module(_MODULES[compression]).open(io.BufferedReader(_Content(chunks, name))) as file:
+            with import_module(MODULES[compression]).open(io.BufferedReader(_Content(chunks, name))) as file:
                 yield from iter(partial(file.read1, _CHUNK_BYTES), b"")
     except EOFError:
         message = f"{name} is truncated: its {compression} data ends unexpectedly"

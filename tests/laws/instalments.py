@@ -102,9 +102,6 @@ class Database(Reader):
         rows = run(self.url, f"SELECT id, x FROM {topic}")
         return {number: float(value) if isinstance(value, Decimal) else value for number, value in rows}
 
-    def drop(self, topic):
-        run(self.url, f"DROP TABLE {topic}")
-
 
 class Parquet(Reader):
     def sink(self, topic):
@@ -112,9 +109,6 @@ class Parquet(Reader):
 
     def read(self, cluster, topic):
         return _by_id(pytest.importorskip("pyarrow.parquet").read_table(f"{topic}-lake"))
-
-    def drop(self, topic):
-        Path(f"{topic}-lake").rename(f"{topic}-old-lake")
 
 
 READERS = {"sql": Sql(), "arrow": Arrow(), "sqlite": Database("sqlite:///copy.db"), "parquet": Parquet()}
@@ -167,11 +161,7 @@ def check_instalments(cluster, column, cut, stretch, reader, seed, caplog):
             except ConnectorError as error:  # such a file is read once a later one has shown the order
                 assert "ambiguous dates" in str(error) and end < len(rows)
     daily = reader.read(cluster, "daily")
-    if "before a file decided its type" in caplog.text:
-        assert daily == {number: cell or None for number, cell in rows}
-        reader.drop("daily")  # as the warning advises
-        run_import(cluster, "daily", reader, column.format, key=key)
-        daily = reader.read(cluster, "daily")
+    assert "before a file decided its type" not in caplog.text
 
     write_rows(Path("whole/table"), rows, column.format)
     run_import(cluster, "whole", reader, column.format, key=key)

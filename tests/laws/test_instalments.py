@@ -1,9 +1,7 @@
 """Law 7: the same rows give the same table, however they are divided into files and runs.
 
-Equal cells are always equal. A reader cannot know later files, so two differences from one file are allowed:
-
-* If one file makes a column text, the cells that fit its earlier type may keep that type.
-* A sink that has created a text column for undecided cells keeps every cell as it was written, with a warning.
+Equal cells are always equal. A reader cannot know later files, so one difference from one file is allowed:
+if one file makes a column text, the cells that fit its earlier type may keep that type.
 
 `tests/integration/connectors/test_instalments_servers.py` has the cells for PostgreSQL and MariaDB.
 """

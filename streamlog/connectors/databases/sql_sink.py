@@ -59,10 +59,10 @@ from streamlog.connectors.databases.table_checks import (
     row_key,
 )
 from streamlog.connectors.databases.table_columns import table_columns
-from streamlog.connectors.databases.table_definitions import TableDefinitions
+from streamlog.connectors.databases.table_definitions import TableDefinitions, late_columns
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
-from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
+from streamlog.connectors.databases.text_columns import may_become_text
 from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.replaced_rows import has_keys
@@ -506,13 +506,6 @@ class SqlSink(Sink):
             self._apply([], rewound)
             raise ConnectionError(f"table {name!r} was dropped, so its records will be written again")
 
-    def _check_columns(self, name: str, records: list[Record]) -> None:
-        target = self._targets.get(name)
-        if target is not None and target.is_inferred:
-            check_text_columns(
-                target.types.keys() - target.parsed, f"table {target.table.fullname!r}", records
-            )
-
     def _nulls(self, name: str, target: Target, topic: str, present: Iterable[str]) -> Fields:
         """Return the columns that a topic's records set to NULL by omitting them, given those of the batch."""
         written = partial(self._written_entries, name)
@@ -561,7 +554,6 @@ class SqlSink(Sink):
                 refused += [(entry.record, error) for entry in entries]
             else:
                 identified = self._table_changes(name, entries)
-                self._check_columns(name, [entry.record for entry in entries])
                 changes += self._identity.without_outdated(identified, moved) if moved else identified.changes
                 refused += identified.refused
                 if (
@@ -716,9 +708,8 @@ class SqlSink(Sink):
         ignores_keys = self._identity.is_unkeyed(target) and (not target.keys or is_by_fields)
         optional = [FILE] if self._omits_fields(target) else []
         columns = table_columns(target, records, is_by_fields, ignores_keys, optional)
-        if columns is None:
+        if columns is None or late_columns(target, records):
             return False
-        self._check_columns(name, records)
         nulls = self._nulls(name, target, records[0].topic, columns)
         columns |= dict.fromkeys(nulls.keys() - columns.keys(), [None] * len(next(iter(columns.values()))))
         try:

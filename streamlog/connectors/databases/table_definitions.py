@@ -13,7 +13,7 @@ from decimal import Decimal
 from difflib import get_close_matches
 from functools import partial
 from operator import methodcaller
-from typing import Any
+from typing import Any, Final
 
 from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import to_bytes, to_text, warn_of_text
@@ -25,12 +25,18 @@ from streamlog.connectors.databases.sql_types import AnyValue, sa
 from streamlog.connectors.databases.table_checks import is_empty
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
+from streamlog.connectors.databases.text_columns import decided_value, late_types, warn_of_late_type
 from streamlog.connectors.databases.written_cells import WrittenCells
 from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.connectors.running.schema_headers import WINDOW, has_binary_key, key_schema, value_schema
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import TEXT, is_missing, types_of
 from streamlog.files.csv_inference import family_of
+from streamlog.files.typed_columns import examples
+from streamlog.record import Record
+
+CELLS_MAX: Final = 100
+"""A column with this many different cells has more than null markers."""
 
 
 class TableDefinitions:
@@ -142,6 +148,8 @@ class TableDefinitions:
 
     def typed(self, target: Target, entries: list[RowEntry]) -> Target:
         """Give each column that has only been null the type of the values that `entries` have for it."""
+        if late := late_columns(target, [entry.record for entry in entries]):
+            target = self._decided(target, late, target.by_column(self._inferred_types(entries)))
         filled = {
             name
             for entry in (entries if target.untyped else ())
@@ -163,6 +171,33 @@ class TableDefinitions:
                     remedy = f"Change its type to {self._compiled(types[name])}"
                     pitfalls.warn("column-became-text", subject, message, count=0, remedy=remedy)
         return self._reread(target, {}) if has_changed else target
+
+    def _decided(self, target: Target, late: dict[str, str], types: dict[str, Any]) -> Target:
+        """Convert the text columns that have only null markers or a boolean word to the types of a later file."""
+        for name, kind in late.items():
+            if not types.get(name) or isinstance(types[name], sa.String):  # SQLite stores decimals as text
+                continue
+            column = target.table.columns[name]
+            try:
+                with self._database.transaction() as connection:
+                    cells = connection.scalars(
+                        sa.select(column).where(column.is_not(None)).distinct().limit(CELLS_MAX)
+                    )
+                    values = {cell: decided_value(str(cell), kind == "boolean") for cell in cells.all()}
+                    if len(values) == CELLS_MAX or name in target.keys:
+                        raise ValueError
+                    for cell, value in values.items():
+                        digit = None if value is None else str(int(value))
+                        connection.execute(
+                            sa.update(target.table).where(column == cell).values({name: digit})
+                        )
+                if not self._retype(target, name, types[name]):
+                    raise ValueError
+            except ValueError:
+                warn_of_late_type(name, kind, f"table {target.table.fullname!r}")
+            else:
+                target = self._reread(target, {})
+        return target
 
     def widened(
         self,
@@ -402,6 +437,11 @@ class TableDefinitions:
                 self._database.define(connection, execute)
         except ValueError as error:
             raise ConnectorError(str(error)) from None
+
+
+def late_columns(target: Target, records: list[Record]) -> dict[str, str]:
+    """Return the `late_types` of the text columns that the sink has created."""
+    return late_types(target.types.keys() - target.parsed, examples(records)) if target.is_inferred else {}
 
 
 def _fill_defaults(connection: Any, target: Target, added: Iterable[str], entries: list[RowEntry]) -> None:

@@ -27,7 +27,6 @@ from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.mixed_spellings import respelled
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.output_formats import (
-    COMPRESSIONS,
     ENDINGS,
     UNSUPPORTED,
     Layout,
@@ -42,7 +41,7 @@ from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
-from streamlog.files import FilePath, local_path, open_binary, open_text
+from streamlog.files import COMPRESSIONS, FilePath, local_path, open_binary, open_text
 from streamlog.files.binary_files import reject_encoded
 from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows

@@ -8,15 +8,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from streamlog.files import COMPRESSIONS, MODULES
+
 ENDINGS: Final = {".csv": "csv", ".tsv": "tsv", ".tab": "tsv", ".log": "text", ".txt": "text"}
-COMPRESSIONS: Final = {
-    ".gz": "gzip",
-    ".gzip": "gzip",
-    ".bz2": "bzip2",
-    ".xz": "xz",
-    ".zst": "zstd",
-    ".zstd": "zstd",
-}
 UNSUPPORTED: Final = (".zip", ".7z", ".tar", ".tgz", ".lz4", ".br", ".avro", ".parquet")
 """The endings of other formats that a user may expect."""
 BUCKET_ENDINGS: Final = tuple(
@@ -25,7 +19,6 @@ BUCKET_ENDINGS: Final = tuple(
     for compression in ("", *COMPRESSIONS)
 )
 """The endings of the S3 endpoints that do not get Parquet files."""
-_MODULES: Final = {"bzip2": "bz2", "xz": "lzma", "zstd": "zstandard"}
 
 
 class OutputFormat(NamedTuple):
@@ -44,7 +37,7 @@ class OutputFormat(NamedTuple):
             import gzip
 
             return gzip.compress(content, 6, mtime=0)
-        return bytes(import_module(_MODULES[COMPRESSIONS[self.compression]]).compress(content))
+        return bytes(import_module(MODULES[COMPRESSIONS[self.compression]]).compress(content))
 
 
 class Layout(msgspec.Struct, omit_defaults=True):

@@ -32,7 +32,7 @@ RECORD_KEY: Final = "record key"
 PLAIN_KEY: Final = "plain key"
 """The type of a key column that has one spelling for each key. Other key columns keep each record's own."""
 UNTYPED: Final = "untyped"
-"""The type of a column that has only been null. It is stored as strings, and can become any other type."""
+"""The type of a column that has only had nulls or undecided cells. It holds strings, and can become any type."""
 STRINGS: Final = (STRING, RECORD_KEY, PLAIN_KEY)
 PRECISION: Final = DECIMAL128_DIGITS
 SCALE_MIN: Final = 18

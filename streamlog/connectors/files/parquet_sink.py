@@ -28,7 +28,12 @@ import msgspec
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
-from streamlog.connectors.databases.text_columns import check_text_columns, may_become_text
+from streamlog.connectors.databases.text_columns import (
+    decided_value,
+    late_types,
+    may_become_text,
+    warn_of_late_type,
+)
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form
 from streamlog.connectors.files.file_names import CSV_NAME
@@ -70,6 +75,7 @@ from streamlog.files import FilePath
 from streamlog.files.arrow_columns import integer_array, text_arrays, typed_array
 from streamlog.files.arrow_types import ARROW_TYPES, origin_types
 from streamlog.files.change_headers import is_change
+from streamlog.files.column_states import state_in
 from streamlog.files.column_types import (
     HEADER,
     NATIVE_HEADER,
@@ -211,7 +217,9 @@ class ParquetFormat:
                 refused.update(dict.fromkeys(fields.rows_with(name), _reserved(name)))
                 continue
             cells = by_name.get(name) or [None] * len(records)
-            known = None if kinds.get(name) == UNTYPED else kinds.get(name)
+            known = kinds.get(name)
+            if known == UNTYPED:
+                known = STRING if name in fixed else None
             column = self._column(
                 name, cells, types, schemas, known, name in fixed, is_table, widens_json, refused
             )
@@ -223,7 +231,10 @@ class ParquetFormat:
         arrays = {name: arrays[name] for name in kinds}  # the order of all other files
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
-        check_text_columns((name for name in kinds if kinds[name] == STRING), "the Parquet files", records)
+        for name, kind in late_types(
+            (name for name in kinds if kinds[name] == STRING), examples(records)
+        ).items():
+            warn_of_late_type(name, kind, "the Parquet files")
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
             kinds[_key_column(kinds)] = PLAIN_KEY
         table = self._arrow.table({**arrays, **self._origins(records)})
@@ -326,6 +337,8 @@ class ParquetFormat:
             else:
                 values = table[name].to_pylist()
             try:
+                if types.get(name) == arrow.string() and columns[name] not in STRINGS:
+                    values = [decided_value(cell or "", columns[name] == BOOLEAN) for cell in values]
                 arrays[name] = array_of(arrow, values, columns[name])
             except ValueError:
                 raise WideningError(name) from None
@@ -385,10 +398,12 @@ class ParquetFormat:
         widens_json: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
-        """Return a column's type and array, or `None` if it has only ever been null.
+        """Return a column's type and array, or `None` if it has only had nulls or undecided cells.
 
         A column whose records have types in a header becomes a string column if its cells have no common type.
         """
+        if known is None and all(header and _is_undecided(header, name) for header in types.rows):
+            return None
         if known is None and any(header.is_text(name) for header in types) and _has_strings(cells):
             known = STRING
         if not isinstance(cells, list):
@@ -568,6 +583,12 @@ def _key_columns(
     for at in fields.rows_with(name):
         keys[at] = fields.columns[name][at]
     return dict(columns)
+
+
+def _is_undecided(types: ColumnTypes, name: str) -> bool:
+    """Return whether a column's cells are null markers or NO, which a later file may give any type."""
+    state = state_in(types, name) if name in types.undecided and name not in types.types else None
+    return state is not None and state.kind in ("", "boolean")
 
 
 def _typed_values(

@@ -27,7 +27,6 @@ CLASS = "connector.class"
 _HINTS = (
     ("[\u201c\u201d\u2018\u2019]", "replace typographic quotes with straight ones"),
     ("\xa0", "replace non-breaking spaces with ordinary ones"),
-    ("\0", "the file seems to be UTF-16 without a byte order mark; save it as UTF-8"),
     (r'"[^"\n]*\w:?\\[A-Za-z*]', "in double quotes, write each backslash twice"),
 )
 """Common causes of a syntax error, each with a pattern that detects it."""
