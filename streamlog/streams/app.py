@@ -512,13 +512,14 @@ class Streams(SuggestsNames):
     def reset(self, store: str = OMITTED, *, publish: bool = True, include_late: bool | None = None) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
-        After a full reset, the next run reads the inputs from the beginning and writes all output again.
+        A full reset also deletes the rows of the application's tables from their outputs. The next run reads the
+        inputs from the beginning and writes all output again.
 
         Args:
             store: The name of a store to rebuild immediately from all input that has been processed so far,
                 together with the stores that depend on it. The old state is kept until the new one is complete.
-            publish: Whether a rebuild corrects the outputs that hold its tables, by writing the rows that differ
-                and deleting those that no longer exist. False writes no output.
+            publish: Whether to correct the outputs that hold the tables, by writing the rows that differ and
+                deleting those that no longer exist. False writes no output.
             include_late: True makes a rebuild count every stored record, however late. Unread input is first
                 processed as by `run(stop_at_end=True)`. False applies the current grace period to all records.
                 By default, a rebuild keeps the records that this option or a longer grace period has counted.

@@ -120,7 +120,7 @@ def _add_reset(streams: Any) -> None:
         "--publish",
         action=argparse.BooleanOptionalAction,
         default=True,
-        help="with --store, whether to correct the outputs that hold the rebuilt tables",
+        help="whether to correct the outputs that hold the tables",
     )
 
 

@@ -79,6 +79,11 @@ class _Aggregate(NamedTuple):
     def __str__(self) -> str:
         return f"{self.name}={self.call}" if self.name else self.call
 
+    @property
+    def function(self) -> str:
+        """The name of the aggregate function. `_compare_aggregates` reads it with `getattr`."""
+        return self.call.partition("(")[0]
+
 
 def compare_store(
     parts: Parts, name: str, was: str, before: StorePart, renames: Mapping[str, str]

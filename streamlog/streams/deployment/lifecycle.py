@@ -61,7 +61,7 @@ _PENDING: Final = (*COMPUTED, Kind.OUTDATED, Kind.UNFINISHED)
 
 
 class PendingEdits(Exception):
-    """The program can run once `running/pending_edits.py` has computed its new stores and outputs."""
+    """The program cannot simply start, so `running/pending_edits.py` must prepare or refuse it."""
 
 
 class Deployment:
@@ -204,13 +204,13 @@ class Deployment:
         """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing.
 
         Raises:
-            PendingEdits: Stores or outputs must be computed first, and `allows_pending` is false.
+            PendingEdits: Without `allows_pending`, instead of that, or if stores or outputs must be computed first.
         """
         plan = self.plan()
+        if not allows_pending and any(each.kind in _PENDING or not each.is_safe for each in plan.findings):
+            raise PendingEdits
         if not plan.can_run:
             raise refusal(self._program, plan.findings)
-        if not allows_pending and any(finding.kind in _PENDING for finding in plan.findings):
-            raise PendingEdits
         for finding in plan.findings:
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()

@@ -94,6 +94,17 @@ class Publication:
                     store=windowed[0],
                 )
 
+    def keep_tables(self) -> bool:
+        """Leave out the outputs that are missing or have events, for a full reset. Return whether any remain."""
+        existing = set(self._program.cluster.topics)
+        self.uncorrected = {}
+        self.writers = {
+            topic: sinks
+            for topic, sinks in self.writers.items()
+            if topic in existing and not self._has_step(sinks, "to_stream")
+        }
+        return bool(self.writers)
+
     def opens(self) -> dict[Node, Callable[[Task], Operate]]:
         """Return replacements for the `open` of the steps that collect the results."""
         converters = [node for steps in self._steps.values() for node in steps if node.kind == "to_stream"]
@@ -140,7 +151,7 @@ class Publication:
                 node.store and node.store.windows for sink in sinks for node in self._steps[sink]
             ):
                 cutoff = cutoff._replace(end_ms=-1)  # only a key can show that such a row belongs to a window
-            is_shared = repr(topic) in shared
+            is_shared = repr(topic) in shared or self._has_other_writer(sinks)
             may_delete = self._deletion_rule(topic, manifest, stores, is_shared)
             try:
                 records, has_stale = self._corrections(topic, may_delete, cutoff)
@@ -161,6 +172,12 @@ class Publication:
                 )
             send_records(cluster, records)
 
+    def _has_other_writer(self, sinks: Collection[Node]) -> bool:
+        program = self._program
+        return not program.hooks.owns_outputs and any(
+            other_writer(program, program.cluster, sink) for sink in sinks
+        )
+
     def _deletion_rule(
         self, topic: str, manifest: Manifest, stores: list[str], is_shared: bool
     ) -> Callable[[bytes], bool]:
@@ -176,6 +193,9 @@ class Publication:
         recorded = manifest.outputs.keys() & map(repr, sinks)
         earlier = {store for sink in recorded for store in manifest.outputs[sink].writers}
         old_keys = result_keys(program.cluster, program.name, {*stores, *earlier})
+        specs = (program.topology.stores[name][0] for sink in sinks for name in tables_written_by(sink))
+        for source in {spec.source_topic for spec in specs if spec.source_topic}:  # it has no changelog
+            old_keys.update(filter(None, latest_rows(program.cluster, source)))
         # A sink writes these to a topic that is declared with text keys.
         old_keys |= set(map(text_of, old_keys))
         tables = manifest.stores.keys() & earlier.union(*map(tables_written_by, sinks))

@@ -1,34 +1,27 @@
 """Start an application whose edit has added stores, aggregates or outputs, by computing those first.
 
 Several processes of the new version may start together. Only one of them does the work, while the others wait for a
-lock and then find nothing left to do.
+lock and then find nothing left to do. A start is refused only under that lock, because the work can look like a fault.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from streamlog.errors import AuthorizationError
-from streamlog.record import TopicPartition
 from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import other_version
 from streamlog.streams.deployment.findings import COMPUTED
 from streamlog.streams.deployment.refusal import refusal
+from streamlog.streams.running.edit_lock import ASSIGNMENT_SECONDS, rebuild_lock
 from streamlog.streams.running.engine import Engine, Recovery, TopicsChanged
 from streamlog.streams.running.planning import deployment_of
-from streamlog.streams.running.replay import REBUILD_SUFFIX
 from streamlog.streams.running.reset import rebuild
 from streamlog.streams.running.topics import make_computed_outputs
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.running.runnable import RunnableProgram
-
-ASSIGNMENT_SECONDS: Final = 0.01
-HOLD_MS_MAX: Final = 86_400_000
 
 
 class EditedEngine(Engine):
@@ -55,7 +48,7 @@ class EditedEngine(Engine):
 
 def start_edited(program: RunnableProgram, cluster: Cluster) -> Engine:
     """Return a new engine whose stores and outputs cover all the input that has been processed."""
-    with _lock(program, cluster):
+    with rebuild_lock(program, cluster):
         deployment = deployment_of(program, cluster)
         if (swap := deployment.facts.recorded.swap) is not None and swap.is_automatic:
             finish_swap(cluster, program.name, swap)
@@ -76,22 +69,3 @@ def start_edited(program: RunnableProgram, cluster: Cluster) -> Engine:
         finally:
             program.run.applies_edits = False
         return engine
-
-
-@contextmanager
-def _lock(program: RunnableProgram, cluster: Cluster) -> Iterator[None]:
-    """Hold the first partition of an input in a group of its own.
-
-    The holder does not poll, so the group cannot give the partition to another member until the holder leaves or dies.
-    """
-    first = TopicPartition(min(program.topology.inputs), 0)
-    with cluster.consumer_group(f"{program.name}{REBUILD_SUFFIX}-lock", [first.topic]).consumer(
-        enable_auto_commit=False,
-        auto_offset_reset="latest",
-        max_poll_interval_ms=HOLD_MS_MAX,
-        session_timeout_ms=program.options.session_timeout_ms,
-    ) as member:
-        with suppress(AuthorizationError):  # then no store can be rebuilt, and outputs can be corrected twice
-            while first not in member.assignment:
-                member.poll_columns(ASSIGNMENT_SECONDS, fields=())
-        yield

@@ -1,9 +1,10 @@
 """Resets a whole application, or rebuilds stores after the program has changed.
 
-    app.reset()          deletes offsets, state and repartition topics; the next run reads from the beginning
+    app.reset()          deletes offsets, state, repartition topics and the rows of tables in their outputs; the next
+                         run reads from the beginning
     app.reset("store")   runs the steps that lead to the store again, under another application name, up to
                          the application's committed offsets
-    publish=False        leaves the outputs that hold the rebuilt tables alone; see `deployment/publishing.py`
+    publish=False        leaves the outputs that hold tables alone; see `deployment/publishing.py`
     include_late=True    also counts the records that were late; see `deployment/backfills.py`
 
 A rebuild includes every store that must agree with the named one: those after it, and the tables whose changes
@@ -38,6 +39,7 @@ from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     EVICTED,
     GROWN,
+    OUTPUTS,
     POSITION,
     Manifest,
     Swap,
@@ -67,10 +69,11 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.running.added_partitions import keep_state
 from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
+from streamlog.streams.running.edit_lock import rebuild_lock
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.first_pass import add_existing
 from streamlog.streams.running.main_loop import run
-from streamlog.streams.running.planning import deployment_of
+from streamlog.streams.running.planning import deployment_of, plan_topology
 from streamlog.streams.running.replay import (
     REBUILD_SUFFIX,
     PartialTopology,
@@ -86,6 +89,7 @@ from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.replaced_rows import STORE_PREFIX
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
+from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -133,10 +137,9 @@ def reset(
     decisions = restore_input_moves(program, cluster)
     choose_table_logs(program, cluster)
     if store is None:
-        _reset_all(program, cluster, [key for key in decisions.values if key.startswith(GROWN)])
+        _reset_all(program, cluster, [key for key in decisions.values if key.startswith(GROWN)], publish)
         return
-    if (swap := read_recorded(cluster, program.name).swap) is not None:
-        finish_swap(cluster, program.name, swap)
+    if (swap := finish_interrupted_swap(program)) is not None:
         signature = meanings_of(program).get(store)
         if (
             include_late is None
@@ -155,11 +158,29 @@ def reset(
     if include_late and has_unread_input(program):
         deployment = deployment_of(program, cluster)
         if deployment.obstacle([store]) or any(finding.remedies for finding in deployment.plan().findings):
-            rebuild(program, [store], publish=publish, include_late=True)  # raises, or lets this version run
+            _rebuild_alone(program, store, publish, True)  # raises, or lets this version run
         process_unread_input(
             program, _recovers_all(program, rebuilt_together(deployment.parts, store), publish)
         )
-    rebuild(program, [store], publish=publish, include_late=include_late)
+    _rebuild_alone(program, store, publish, include_late)
+
+
+def finish_interrupted_swap(program: RunnableProgram) -> Swap | None:
+    """Finish the last step of an interrupted rebuild, and return it if there was one."""
+    cluster = program.cluster
+    if read_recorded(cluster, program.name).swap is None:
+        return None
+    with rebuild_lock(program, cluster):  # another process may still be at work
+        if (swap := read_recorded(cluster, program.name).swap) is not None:
+            finish_swap(cluster, program.name, swap)
+        return swap
+
+
+def _rebuild_alone(program: RunnableProgram, store: str, publish: bool, include_late: bool | None) -> None:
+    plan_topology(program, program.cluster)  # raises if the input that the lock needs is missing
+    with rebuild_lock(program, program.cluster):
+        check_stopped(program, "reset it")
+        rebuild(program, [store], publish=publish, include_late=include_late)
 
 
 def has_unread_input(program: RunnableProgram) -> bool:
@@ -197,12 +218,36 @@ def _recovers_all(program: RunnableProgram, stores: list[str], publish: bool) ->
     return are_rebuilt and all(publish and set(tables_written_by(sink)) & set(stores) for sink in sinks)
 
 
-def _reset_all(program: RunnableProgram, cluster: Cluster, grown: list[str]) -> None:
+def _reset_all(program: RunnableProgram, cluster: Cluster, grown: list[str], publish: bool) -> None:
     """Delete everything but the knowledge of which inputs have gained partitions."""
     with suppress(ConfigError, UnknownTopicOrPartitionError):  # a program that cannot run can still be reset
-        grown += deployment_of(program, cluster).grown_inputs()
+        deployment = deployment_of(program, cluster)
+        grown += deployment.grown_inputs()
+        if publish and (deployment.facts.committed or deployment.facts.recorded.manifest):
+            _delete_rows(program, deployment)
     delete_recorded(program, cluster)
     write_recorded(cluster, program.name, dict.fromkeys(grown, "true"))
+
+
+def _delete_rows(program: RunnableProgram, deployment: Deployment) -> None:
+    """Delete the rows of the tables from their outputs, because the next run writes only those that it computes."""
+    parts, facts, stores = deployment.parts, deployment.facts, program.topology.stores
+    publication = Publication(program, stores, True)
+    if not publication.keep_tables():
+        return
+    manifest = facts.recorded.manifest or known_manifest(parts, facts)
+    cutoffs = find_cutoffs(program, parts, manifest, parts.stores, rebuild_changes(parts, facts))
+    for topic, known in manifest.inputs.items():  # any window may have had records of an earlier topic
+        if topic in parts.inputs and (
+            not known.is_complete or known.topic_id != facts.topics[topic].topic_id
+        ):
+            readers = [name for name, part in parts.stores.items() if topic in part.inputs]
+            cutoffs |= {name: Cutoff(UNLIMITED, UNLIMITED) for name in readers if stores[name][0].windows}
+    # After an interruption, the application must not continue with outputs that lack its rows.
+    write_recorded(program.cluster, program.name, {**dict.fromkeys(parts.stores, UNFINISHED), OUTPUTS: "[]"})
+    publication.write(manifest, cutoffs)
+    if publication.uncorrected:
+        _report(f"{program.subject} was reset", publication)
 
 
 def delete_recorded(program: RunnableProgram, cluster: Cluster) -> None:
@@ -287,7 +332,7 @@ def rebuild(
         write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
-    _report(program, names, publication)
+    _report(f"{program.subject} has rebuilt {', '.join(map(repr, names)) or 'its output'}", publication)
     return not cutoffs
 
 
@@ -325,13 +370,12 @@ def _choose_backfills(
         backfills.choose([name for name, (_, node) in stores.items() if node.drops_late], include_late)
 
 
-def _report(program: RunnableProgram, stores: list[str], publication: Publication) -> None:
-    """Log the outcome of a rebuild, as a warning if an output keeps records that no longer agree with it."""
+def _report(done: str, publication: Publication) -> None:
+    """Log the outcome of a rebuild or reset, as a warning if an output keeps records that no longer agree with it."""
     kept = [
         f"The output {output} keeps records of the earlier version, because {reason}"
         for output, reason in publication.uncorrected.items()
     ]
-    done = f"{program.subject} has rebuilt {', '.join(map(repr, stores)) or 'its output'}"
     Logger("streamlog.streams").log(WARNING if kept else INFO, "%s", ". ".join([done, *kept]))
 
 

@@ -9,7 +9,12 @@ from weakref import WeakKeyDictionary
 from msgspec import Struct
 
 from streamlog.client.services.internals import backend_of
-from streamlog.errors import IllegalStateError, StreamProcessingError, TopologyChangedError
+from streamlog.errors import (
+    IllegalStateError,
+    StreamProcessingError,
+    TopologyChangedError,
+    UnknownTopicOrPartitionError,
+)
 from streamlog.runtime.hooks import forks
 
 if TYPE_CHECKING:
@@ -104,8 +109,12 @@ def create_engine(program: RunnableProgram, cluster: Cluster) -> Engine:
     run.last_engine = None  # a new engine takes over the file of the previous one's stores
     try:
         engine = None
-        with suppress(PendingEdits):
-            engine = Engine(program, cluster)
+        try:
+            with suppress(PendingEdits):
+                engine = Engine(program, cluster)
+        except UnknownTopicOrPartitionError as error:  # another process may be replacing a changelog
+            if not str(error.facts.get("topic")).endswith("-changelog"):
+                raise
         if engine is None:
             assert program.start_edited is not None
             engine = program.start_edited(program, cluster)

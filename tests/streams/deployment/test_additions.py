@@ -5,15 +5,18 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import streamlog
 from streamlog import Streams, col, count, count_distinct, session, sum_, tumbling
 from streamlog.errors import StreamProcessingError, TopologyChangedError
-from streamlog.streams.deployment import changelog_swap, table_outputs
+from streamlog.streams.deployment import changelog_swap, publishing, table_outputs
 from streamlog.streams.running.main_loop import opened
 from tests.streams.scenes import HOUR, KEYS, START, expire, latest, send, warned, written
+from tests.support.sharing import open_guest
+from tests.support.waiting import until
 
 ORDERS = [(key, {"city": "xy"[n % 2], "n": n + ord(key)}, START + n) for n in range(3) for key in KEYS]
 LATER = [(key, {"city": "x", "n": 1}, START + 9) for key in KEYS]
@@ -250,6 +253,39 @@ def test_processes_that_start_together_compute_an_addition_once(tmp_path):
         assert [worker.wait() for worker in workers] == [0] * 3
         assert sorted(written(cluster, "sums")) == sorted(by_city(ORDERS).items())
         assert len(written(cluster, "seen")) == len(KEYS)
+
+
+@pytest.mark.parametrize(
+    "step", [(changelog_swap, "_copy"), (table_outputs, "send_records")], ids=["store", "output"]
+)
+@pytest.mark.parametrize("second", ["run", "reset"])
+def test_a_process_that_starts_during_the_work_of_another_waits(tmp_path, monkeypatch, step, second):
+    builds = summing, lambda app, orders: orders.group_by_key().count("seen").to("seen")
+    with (
+        streamlog.open(tmp_path, shared=True) as cluster,
+        open_guest(tmp_path) as guest,
+        ThreadPoolExecutor() as pool,
+    ):
+        send(cluster, "orders", ORDERS), run(cluster, counting)
+        lock, original, others = cluster.consumer_group("shop-__rebuild-lock"), getattr(*step), []
+
+        def overtaken(*arguments):
+            if not others:
+                others.append(
+                    pool.submit(run, guest, *builds) if second == "run" else pool.submit(reset, guest)
+                )
+                until(lambda: others[0].done() or len(lock.members()) == 2)
+            original(*arguments)
+
+        def reset(cluster):
+            version(cluster, *builds).reset("sums")
+
+        if second == "reset" and step[0] is table_outputs:
+            step = publishing, "send_records"
+        monkeypatch.setattr(*step, overtaken)
+        run(cluster, *builds) if second == "run" else reset(cluster)
+        others[0].result()
+        assert sorted(written(cluster, "sums")) == sorted(by_city(ORDERS).items())
 
 
 # -- outputs -------------------------------------------------------------------------------------------------

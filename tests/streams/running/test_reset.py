@@ -9,11 +9,13 @@ from msgspec.structs import replace
 
 import streamlog
 from streamlog.errors import ConfigError, IllegalStateError, TopologyChangedError
-from streamlog.streams import Streams, col, count, sum_
+from streamlog.streams import Streams, col, count, session, sum_, tumbling
+from streamlog.streams.running import reset
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
 from streamlog.testing import read_records
-from tests.streams import three_programs
+from tests.streams import scenes, three_programs
+from tests.streams.scenes import DAY, HOUR, START, expire, latest
 from tests.support.waiting import until
 
 
@@ -179,3 +181,102 @@ def test_new_store_is_computed_from_all_processed_input(cluster):
     app = build("old", "new")
     app.run(stop_at_end=True)
     assert dict(app.store("new").items()) == dict(app.store("old").items()) == {0: 11, 1: 11, 2: 11}
+
+
+# -- the outputs of a full reset -----------------------------------------------------------------------------
+
+SALES = [
+    (key, {"n": n}, START + day * 3 * DAY)
+    for day in range(3)
+    for key, n in zip("ab", (5, 500 * day), strict=True)
+]
+
+
+def large(app, least):
+    return app.stream("sales", key="str", value="json").filter(col.n >= least)
+
+
+TABLES = {
+    "sums": lambda app, least: large(app, least).group_by_key().aggregate("s", sum_(col.n)),
+    "renamed": lambda app, least: large(app, least).group_by(col.n).count(f"s{least}"),
+    "windows": lambda app, least: large(app, least).group_by_key().window(tumbling("1h")).count("s"),
+    "evicted": lambda app, least: (
+        large(app, least).group_by_key().window(tumbling("1h", keep="1d")).count("s")
+    ),
+    "final": lambda app, least: (
+        large(app, least).group_by_key().window(tumbling("1h", grace="0s")).count("s").emit("final")
+    ),
+    "sessions": lambda app, least: large(app, least).group_by_key().window(session("1h")).count("s"),
+    "to_table": lambda app, least: large(app, least).to_table("s"),
+    "table": lambda app, least: app.table("sales", key="str", value="json").filter(col.n >= least),
+}
+
+
+def sales(cluster, table, least, name="shop", output="out"):
+    app = Streams(cluster, name)
+    TABLES[table](app, least).to(output)
+    return app
+
+
+@pytest.fixture
+def shop():
+    with streamlog.open(":memory:") as cluster:
+        scenes.send(cluster, "sales", SALES)
+        yield cluster
+
+
+@pytest.mark.parametrize("table", TABLES)
+def test_output_equals_the_table_after_a_reset_and_keeps_foreign_rows(shop, table):
+    sales(shop, table, 0).run(stop_at_end=True)
+    scenes.send(shop, "out", [("note", 1)])
+    sales(shop, table, 100).reset()
+    sales(shop, table, 100).run(stop_at_end=True)
+    sales(shop, table, 100, "fresh", "expected").run(stop_at_end=True)
+    assert latest(shop, "out") == latest(shop, "expected") | {"note": 1}
+
+
+@pytest.mark.parametrize("table", ["sums", "windows", "table"])
+@pytest.mark.parametrize("history", ["publish=False", "never run"])
+def test_reset_that_leaves_the_output_alone(shop, table, history):
+    sales(shop, table, 0).run(stop_at_end=True)
+    before = scenes.written(shop, "out")
+    sales(shop, table, 0, "other").reset() if history == "never run" else sales(shop, table, 0).reset(
+        publish=False
+    )
+    assert scenes.written(shop, "out") == before
+
+
+def test_reset_keeps_the_windows_of_another_application(shop):
+    scenes.send(shop, "others", [("z", {"n": 1}, START)])
+    other = Streams(shop, "other")
+    other.stream("others", key="str", value="json").group_by_key().window(tumbling("1h")).count("s").to("out")
+    other.run(stop_at_end=True), sales(shop, "windows", 0).run(stop_at_end=True)
+    sales(shop, "windows", 100).reset()
+    assert list(latest(shop, "out")) == [f"z@{START}"]
+
+
+@pytest.mark.parametrize("loss", ["expired", "recreated"])
+def test_reset_keeps_the_windows_whose_input_is_gone(shop, loss):
+    sales(shop, "windows", 0).run(stop_at_end=True)
+    if loss == "expired":
+        expire(shop, "sales", START + HOUR)
+    else:
+        shop.delete_topic("sales"), scenes.send(shop, "sales", SALES[2:])
+    app = sales(shop, "windows", 100)
+    app.accept("sales"), app.reset(), app.run(stop_at_end=True)
+    assert {f"a@{START}", f"b@{START}"} <= latest(shop, "out").keys()
+    assert loss == "recreated" or f"a@{START + 6 * DAY}" not in latest(shop, "out")
+
+
+@pytest.mark.parametrize("table", ["sums", "table"])
+def test_interrupted_reset_does_not_leave_an_output_without_its_rows(shop, table, monkeypatch):
+    sales(shop, table, 0).run(stop_at_end=True)
+    before = latest(shop, "out")
+    with monkeypatch.context() as patched, pytest.raises(ZeroDivisionError):
+        patched.setattr(reset, "delete_recorded", lambda *_: 1 / 0)
+        sales(shop, table, 0).reset()
+    assert not latest(shop, "out")
+    if not (app := sales(shop, table, 0)).plan().can_run:
+        app.reset()
+    app.run(stop_at_end=True)
+    assert latest(shop, "out") == before

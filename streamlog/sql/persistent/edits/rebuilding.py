@@ -27,6 +27,7 @@ from streamlog.streams.for_sql.deployment import (
     Finding,
     Kind,
     Obstacle,
+    PendingEdits,
     deployment_of,
     find_obstacle,
     grace_period_ms,
@@ -180,7 +181,7 @@ class StoredState:
 
     def drain(self) -> None:
         """Process the records that wait in repartition topics, without reading more input."""
-        with suppress(TopologyChangedError):  # The replacement may be the remedy.
+        with suppress(TopologyChangedError, PendingEdits):  # The replacement may be the remedy.
             committed = self._cluster.consumer_group(self.program.name).offsets()
             ends = {
                 tp: offset for tp, offset in committed.items() if tp.topic in self.program.topology.inputs
