@@ -416,9 +416,10 @@ def _omitted_format(step: Step) -> str | None:
         map(step.options.get, ("format", "items", "pattern", "first_line"))
     ):
         return None
-    name = str(step.source).lower().removesuffix(".gz")
-    if name.endswith(".json") and os.path.isfile(step.source):
-        with suppress(OSError, StreamlogError), open_binary(step.source) as file:
+    path = str(step.source)
+    name = path.lower().removesuffix(".gz")
+    if name.endswith(".json") and os.path.isfile(path):
+        with suppress(OSError, StreamlogError), open_binary(path) as file:
             return "json" if file.read(64).lstrip().startswith((b"[", b"{\n", b"{\r")) else None
     return "csv" if name.endswith((".csv", ".tsv")) else None
 

@@ -254,8 +254,8 @@ class SchemaValues(ValueDecoder):
                 row for row, pair in enumerate(zip(given, column, strict=True)) if loses_values(*pair)
             ]:
                 # Functions would take an integer for milliseconds.
-                written = [sql_value(without_raw_times(value, shape, as_text=True)) for value in given]
-                report(ColumnLoss(name, type), failed, written)
+                texts = [sql_value(without_raw_times(value, shape, as_text=True)) for value in given]
+                report(ColumnLoss(name, type), failed, texts)
         if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
             if is_marking.get():

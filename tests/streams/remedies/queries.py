@@ -587,3 +587,26 @@ def imported_column_renamed(shop, tmp_path):
     shop.error(shop.sql, "SELECT * FROM totals")
     shop.sql(view.format("COALESCE(m, n)"))
     shop.check_table({"a": 11})
+
+
+@follows("can have several versions of a row")
+def import_with_changed_keys(shop, tmp_path):
+    def rekeyed(record):
+        return replace(record, key=record.key.strip(b'{"id:}'))
+
+    with closing(sqlite3.connect(tmp_path / "a.db", isolation_level=None)) as database:
+        database.execute("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+        shop.cluster.create_topic("t", partitions=2)
+        for n in (1, 2):
+            database.execute("REPLACE INTO t VALUES (7, ?)", [n])
+            with Worker(shop.cluster) as worker:
+                worker.source("import", tables(f"sqlite:///{tmp_path}/a.db", "t"), to="t", transform=rekeyed)
+                worker.run(stop_at_end=True)
+    shop.error(shop.sql, "SELECT SUM(n) FROM t")
+    shop.sql("CREATE TABLE latest (id BIGINT PRIMARY KEY, n INT) WITH (kafka_topic='t')")
+    shop.sql("CREATE STREAM changes WITH (kafka_topic='t')")
+    assert [shop.sql(f"SELECT SUM(n) FROM {name}")[0][0] for name in ("latest", "changes", "TOPIC 't'")] == [
+        2,
+        3,
+        3,
+    ]
