@@ -5,7 +5,7 @@ import random
 import re
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import islice
 
 import pytest
@@ -89,6 +89,77 @@ def test_resumed_feeds_give_each_record_once(cluster, route, method, start, sele
             assert Counter(values([*received, *topic.read(**selection, **options)])) == Counter(written)
     places = [(record.partition, record.offset) for record in received]
     assert sorted(places, key=lambda place: place[0]) == sorted(places)
+
+
+def write_across_growths(topic):
+    """Write three versions of each key, all at the same time, with added partitions between them."""
+    for version, total in enumerate([0, 3, 5]):
+        if total:
+            topic.add_partitions(total)
+        for key in "abcdefgh":
+            topic.write(version, key, timestamp=START_MS)
+
+
+def histories(records):
+    return {key: [record.value for record in records if record.key == key] for key in "abcdefgh"}
+
+
+@cells(
+    route={"blocking": blocking, "asyncio": in_a_task, "no_feed": None},
+    start={"all": {}, "last": {"last": 1_000}, "since": {"since": START_MS}, "cursor": None},
+    index={"scan": False, "index": True},
+    where=lambda route, start, backend, **names: backend != "kafka" and (route, start) != ("no_feed", "last"),
+    sample=10,
+)
+def test_keys_stay_in_order_when_partitions_are_added(cluster, route, start, index):
+    topic = declare(cluster, index=index)
+    options = {"after": topic.read(follow=True).cursor} if start is None else start
+    write_across_growths(topic)
+
+    def read(count, **selection):
+        if route is None:
+            return list(topic.read(**selection, **options))
+        return route(topic, "next", count, **selection, **options)[0]
+
+    assert histories(read(24)) == {key: [0, 1, 2] for key in "abcdefgh"}
+    assert [values(read(3, key=key)) for key in "abcdefgh"] == [[0, 1, 2]] * 8
+
+
+@cells(commits={"commit": True, "abort": False}, where=lambda backend, **names: backend != "kafka")
+def test_open_feed_waits_for_the_records_before_added_partitions(cluster, commits):
+    ignore_threads_of_others()
+    topic = declare(cluster)
+    feed = topic.read(key="a", follow=True)
+    assert feed.poll() == []
+    with OtherTransaction(cluster) as other, ThreadPoolExecutor(1, "streamlog-test") as pool, closing(feed):
+        other.send(topic, -1, "b")
+        number = next(one.number for one in topic.partitions if one.high_watermark)
+        topic.write(0, "a", partition=number)
+        topic.add_partitions(3)
+        topic.write(1, "a", partition=2)
+        until(lambda: feed._feed._subscription.parts)
+        assert feed.poll() == []
+        records = pool.submit(values, islice(feed, 2))
+        other.end(commits)
+        assert records.result(25) == [0, 1]
+
+
+@cells(where=lambda backend: backend != "kafka")
+def test_waiting_feed_continues_after_an_abort_without_records(cluster):
+    ignore_threads_of_others()
+    topic = declare(cluster)
+    feed = topic.read(follow=True)
+    with OtherTransaction(cluster) as other, ThreadPoolExecutor(1, "streamlog-test") as pool, closing(feed):
+        other.send(topic, -1, "a")
+        topic.add_partitions(3)
+        topic.write(1, "a", partition=2)
+        record = pool.submit(next, feed)
+        until(
+            lambda: (reader := feed._feed._subscription.reader) and reader.ends.get(2) and all_others_wait()
+        )
+        assert not record.done()
+        other.end(commits=False)
+        assert record.result(25).value == 1
 
 
 @cells(sample=3)
@@ -177,6 +248,60 @@ def test_deleted_records_after_the_cursor_raise(cluster, follow, is_early):
     topic[0].delete_records(2)
     with pytest.raises(OffsetOutOfRangeError, match="offset 1 of t-0"):
         topic.read(after=cursor, follow=follow) if is_early else next(records)
+
+
+@cells(
+    start={"all": {}, "last": {"last": 0}, "key": {"key": "a"}},
+    is_subscribed={"unused": False, "slow": True},
+    sample=4,
+)
+def test_deleted_records_end_an_open_feed(cluster, start, is_subscribed, monkeypatch):
+    monkeypatch.setattr(new_records, "PARTS_MAX", 0)
+    topic = declare(cluster)
+    topic.write(0, "a", partition=0)
+    topic[0].delete_records(1)
+    feed = topic.read(follow=True, **start)
+    assert not is_subscribed or feed.poll() == []
+    topic.write(1, "a", partition=0)
+    until(lambda: feed._feed._subscription.reader is None)
+    topic[0].delete_records(2)
+    with pytest.raises(OffsetOutOfRangeError, match="offset 1 of t-0"):
+        feed.poll()
+
+
+def test_compaction_does_not_end_an_open_feed(cluster):
+    table = declare(cluster, table=True, min_cleanable_dirty_ratio=0)
+    feed = table.read(follow=True)
+    for value in range(3):
+        table.write(value, "a")
+    cluster.clean()
+    assert values(feed.poll()) in ([1, 2], [2])
+
+
+@cells(
+    follow={"once": False, "follow": True},
+    options={"owner": {}, "guest": {"shared": True}, "r": {"mode": "r"}},
+)
+def test_cursor_from_another_history_raises(tmp_path, follow, options):
+    def write(name, value, *copies):
+        """Make some backups after a record, and return the cursor after it."""
+        with streamlog.open(tmp_path / name, sync="off") as cluster:
+            declare(cluster).write(value, "a")
+            for copy in copies:
+                cluster.backup(tmp_path / copy)
+            return declare(cluster).read(last=0, follow=True).cursor
+
+    common = write("original", 0, "copy", "sibling")
+    lost, foreign, own = write("original", 1), write("sibling", 2), write("copy", 3)
+    write("copy", 4)
+    with streamlog.open(tmp_path / "copy", **options) as cluster:
+        for cursor, expected in [(common, [3, 4]), (own, [4])]:
+            assert (
+                values(islice(declare(cluster).read(after=cursor, follow=follow), len(expected))) == expected
+            )
+        for cursor in (lost, foreign):
+            with pytest.raises(OffsetOutOfRangeError, match="restore"):
+                declare(cluster).read(after=cursor, follow=follow)
 
 
 def test_cursor_past_the_end_of_a_backup_raises(cluster, tmp_path):

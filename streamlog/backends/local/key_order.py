@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.broker.partitions.reading import end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, read_block
+from streamlog.client.reading.growths import Ends, first_after
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.errors import OffsetOutOfRangeError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -36,8 +37,6 @@ _UNAVAILABLE: Final = (
     UnknownTopicOrPartitionError,
     OffsetOutOfRangeError,
 )
-
-Ends = tuple[int, ...]
 
 
 class KeyOrder:
@@ -101,7 +100,7 @@ class KeyOrder:
         ends = next((ends for ends in unchecked if not self._is_passed(topic, ends)), None)
         if ends != before:
             for assigned in self._partitions(topic):
-                self._set_limit(assigned, None if ends is None else _limit(assigned, ends))
+                self._set_limit(assigned, None if ends is None else first_after(ends, assigned.tp.partition))
             if ends is None:
                 del self.awaited[topic]
             else:
@@ -191,7 +190,7 @@ class KeyOrder:
         if not is_reachable:
             for assigned in self._partitions(tp.topic):
                 if assigned.end_offset is not None:
-                    assigned.end_offset = min(assigned.end_offset, _limit(assigned, ends))
+                    assigned.end_offset = min(assigned.end_offset, first_after(ends, assigned.tp.partition))
 
     def _wait_for_owner(self, tp: TopicPartition, offset: int) -> None:
         """Raise StreamlogTimeoutError if another member's partition stays at an offset for too long."""
@@ -214,8 +213,3 @@ class KeyOrder:
                 partition=tp.partition,
                 group_id=config.group_id,
             )
-
-
-def _limit(assigned: AssignedPartition, ends: Ends) -> int:
-    """Return a partition's first offset after a growth."""
-    return ends[assigned.tp.partition] if assigned.tp.partition < len(ends) else 0

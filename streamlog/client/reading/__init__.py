@@ -6,6 +6,7 @@ committed_records, decided_offsets
 stale_copies, retention_limits   when a copy of a topic must be rebuilt, and when a row expires
 pages, time_bounds               the newest records by time, and the offsets that can have them
 cursors, new_records             a feed's position, and the consumer that a topic's feeds share
+growths                          the order of a key's records after partitions were added
 record_decoder                   decoding records, and comparing their keys
 latest, newest_record, duplicates
                                  the latest record of a key or topic, and resent copies

@@ -20,13 +20,14 @@ from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.client.services.timelines import Timelines
     from streamlog.core.replica.replica import ReplicaState
 
 DIGEST_BYTES: Final = 6
 TEXT_LENGTH_MAX: Final = 200_000
 """More than the cursor of 10,000 partitions needs."""
 _Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-_decode: Final = msgspec.msgpack.Decoder(tuple[list[_Number], _Number]).decode
+_decode: Final = msgspec.msgpack.Decoder(tuple[list[_Number], _Number, str | None]).decode
 
 
 class Cursor(NamedTuple):
@@ -34,6 +35,8 @@ class Cursor(NamedTuple):
 
     offsets: Sequence[int]
     time_ms: int
+    timeline: str | None = None
+    """The ID of the directory's timeline, or None on Kafka."""
 
     def text(self, topic_id: str) -> str:
         """Return the cursor in characters that are safe in a URL. The digest detects mistakes, and is no signature."""
@@ -69,6 +72,18 @@ def check_retained(topic: str, offsets: Sequence[int], views: Sequence[ReplicaSt
             raise _lost(topic, number, offset, f"the log ends at {view.high_watermark}, as after a restore")
         if offset < view.log_start_offset:
             raise _lost(topic, number, offset, f"the records before {view.log_start_offset} were deleted")
+
+
+def check_timeline(topic: str, cursor: Cursor, timelines: Timelines) -> None:
+    """Raise OffsetOutOfRangeError if a restore may have put other records at offsets before a cursor."""
+    ids = timelines.ids
+    if not ids or cursor.timeline in (None, ids[-1]):
+        return
+    later = ids[ids.index(cursor.timeline) + 1 :] if cursor.timeline in ids else []
+    for number, offset in enumerate(cursor.offsets):
+        starts = timelines.starts(topic, number)
+        if offset > min((starts[timeline] for timeline in later), default=0):
+            raise _lost(topic, number, offset, "a restore may have replaced the records before it")
 
 
 def check_tombstones(

@@ -77,6 +77,12 @@ class NewRecords:
             parts, subscription.parts = subscription.parts, []
             return parts, {} if subscription.reader is None else dict(subscription.reader.ends)
 
+    def wake_later(self, subscription: Subscription) -> None:
+        """Wake a feed after the next poll, because the end of a transaction that it waits for may bring no records."""
+        with self._lock:
+            if subscription.reader is not None:
+                subscription.reader.waiting.add(subscription)
+
     def remove(self, subscription: Subscription, *, waits: bool = False) -> None:
         """End a subscription. After the topic's last one, the consumer is closed; with `waits`, before this returns."""
         with self._lock:
@@ -112,6 +118,7 @@ class _Reader:
         """The offset of each partition before which the records were delivered."""
         self._wanted: dict[tuple[Hashable, bytes | None], dict[Subscription, None]] = {}
         """The subscriptions by the name of their spelling and their key."""
+        self.waiting: set[Subscription] = set()
         self._spellings: dict[Hashable, Spelling] = {}
         self._consumer: Consumer | None = None
         self._join: Callable[[], object] = bool
@@ -168,6 +175,8 @@ class _Reader:
                     for part in consumer.poll_columns(POLL_SECONDS, fields=FIELDS):
                         self._deliver(part)
                     added.assign(has_records=True)  # the only new records may be in the added partitions
+                    for _ in range(len(self.waiting)):
+                        self.waiting.pop().wake()
         except OffsetOutOfRangeError:
             self._fail(None)  # each feed finds out what it has missed
         except Exception as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster_core import backend_of, is_embedded
+from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.storage.timelines import read_timelines
 
 if TYPE_CHECKING:
@@ -17,8 +17,10 @@ class Timelines:
     def __init__(self, cluster: ClusterCore) -> None:
         self._backend = backend_of(cluster)
         directory = self._backend.directory
-        is_readable = is_embedded(cluster) and not directory.in_memory
+        is_readable = not is_remote(cluster) and not directory.in_memory
         self._timelines = read_timelines(directory.location) if is_readable else []
+        self.ids = [] if is_remote(cluster) else ["", *[timeline.id for timeline in self._timelines]]
+        """The IDs, oldest first. That of the original directory is empty. A client of Kafka knows none."""
 
     def starts(self, topic: str, partition: int) -> dict[str, int]:
         """Return a partition's first offset in each timeline, by timeline ID and oldest first."""

@@ -7,6 +7,7 @@ Invariants:
  1. Each partition's records enter `unread` once, in the order of their offsets. Earlier offsets are skipped, so the
     log may be read at any time.
  2. The cursor is before every record in `unread`, and after every other record before `_scanned`.
+ 3. Records that were written after partitions were added wait for all earlier ones; see `reading/growths.py`.
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog import pitfalls
 from streamlog.client.cluster_core import check_open, component_of, is_remote, runtime_of
 from streamlog.client.reading.cursors import Cursor, check_retained, check_tombstones
+from streamlog.client.reading.growths import Ends, first_after, growths_of, is_decided, stages
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.new_records import NewRecords, Subscription
 from streamlog.client.services.staleness import stale_topic_error
+from streamlog.client.services.timelines import Timelines
 from streamlog.errors import ClosedError, DeserializationError
 from streamlog.errors.kept_errors import fresh_copy
-from streamlog.errors.wording import plural
 from streamlog.record import Record
 
 if TYPE_CHECKING:
@@ -60,7 +61,8 @@ class Feed:
         self._unread_time_ms = self._time_ms
         self._topic_id = reading.fix_start()[0]
         self._scanned, newest = reading.start_of_feed()
-        self._add(_in_offset_order(newest))
+        self._timeline = next(reversed(Timelines(cluster).ids), None)
+        self._add(_in_offset_order(newest, growths_of(cluster, reading.topic)))
 
     @property
     def cursor(self) -> str:
@@ -69,7 +71,7 @@ class Feed:
             if unread:
                 offsets += [0] * (number + 1 - len(offsets))
                 offsets[number], time_ms = unread[0], self._unread_time_ms
-        return Cursor(offsets, time_ms).text(self._topic_id)
+        return Cursor(offsets, time_ms, self._timeline).text(self._topic_id)
 
     def take(self) -> Any:
         """Remove the first of `unread`, which moves the cursor past it."""
@@ -132,8 +134,11 @@ class Feed:
         if subscription.reader is not None:
             parts, ends = self._new_records.take(subscription)
             now_ms = self._clock.wall_ms()
-            yield from self._add_parts(parts)
-            self._pass(ends.items(), now_ms)
+            if self._is_before_growth():
+                reads_log = True  # the parts arrive in any order, and the log has them too
+            else:
+                yield from self._add_parts(parts)
+                self._pass(ends.items(), now_ms)
         elif subscription.error is not None:
             raise fresh_copy(subscription.error)
         else:
@@ -143,6 +148,14 @@ class Feed:
         if reads_log:
             yield from self._read_log(is_resumed=False)
 
+    def _is_before_growth(self) -> bool:
+        growths, scanned = growths_of(self._cluster, self._reading.topic), self._scanned
+        return any(
+            end > (scanned[number] if number < len(scanned) else 0)
+            for ends in growths[-1:]
+            for number, end in enumerate(ends)
+        )
+
     def _read_log(self, is_resumed: bool) -> Iterator[None]:
         now_ms = self._clock.wall_ms()
         with closing(LogFollower(self._cluster, self._reading.topic)) as follower:
@@ -150,12 +163,16 @@ class Feed:
             if is_resumed and self._reading.after is not None:
                 cursor = Cursor(self._scanned, self._time_ms)
                 check_tombstones(self._cluster, self._reading.topic, cursor, views)
-            self._scanned += [0] * (len(views) - len(self._scanned))
             ranges = {
                 number: range(offset, view.last_stable_offset)
                 for number, (offset, view) in enumerate(zip(self._scanned, views, strict=False))
                 if offset < view.last_stable_offset
             }
+            for ends in growths_of(self._cluster, self._reading.topic):
+                if not is_decided(ends, views):
+                    ranges, now_ms = stages(ranges, [ends])[0], self._time_ms
+                    self._new_records.wake_later(self._subscription)
+                    break
             for part in self._reading.parts_in(follower, ranges, (self._topic_id, views)) if ranges else ():
                 if part.offsets[0] > self._scanned[part.partition]:
                     self._checked_views(follower)  # retention may have overtaken the read
@@ -165,17 +182,12 @@ class Feed:
             self._pass([(number, offsets.stop) for number, offsets in ranges.items()], now_ms)
 
     def _checked_views(self, follower: LogFollower) -> Sequence[ReplicaState]:
-        """Return the partitions' offsets. Deleted records are an error after a cursor, and are otherwise reported."""
+        """Return the partitions' offsets. Raise OffsetOutOfRangeError if unread records were deleted."""
         topic = self._reading.topic
         topic_id, views = follower.views()
         if topic_id != self._topic_id:
             raise stale_topic_error(topic, is_recreated=True)
         self._scanned += [0] * (len(views) - len(self._scanned))
-        for number, view in enumerate(views if self._reading.after is None else ()):
-            if (count := view.log_start_offset - self._scanned[number]) > 0:
-                message = f"missed {plural(count, 'record')} of {topic}-{number}: they were deleted unread"
-                pitfalls.warn("records-missed", f"a feed of topic {topic!r}", message, count=count)
-                self._scanned[number] = view.log_start_offset
         check_retained(topic, self._scanned[: len(views)], views)
         return views
 
@@ -213,13 +225,16 @@ def _items_in(batches: Iterable[Batch]) -> list[Any]:
     return [item for batch in batches for item in (batch if isinstance(batch, list) else [batch])]
 
 
-def _in_offset_order(batches: Iterable[Batch]) -> list[Any]:
-    """Sort each partition's records among the places that they have in the order of time."""
+def _in_offset_order(batches: Iterable[Batch], growths: Sequence[Ends]) -> list[Any]:
+    """Sort each partition's records among the places that they have in the order of time, and keep invariant 3."""
     items = _items_in(batches)
     by_partition = defaultdict(list)
     for item in sorted(items, key=lambda item: -item.offset):
         by_partition[item.partition].append(item)
-    return [by_partition[item.partition].pop() for item in items]
+    items = [by_partition[item.partition].pop() for item in items]
+    return sorted(
+        items, key=lambda item: [item.offset >= first_after(ends, item.partition) for ends in growths]
+    )
 
 
 def ended_error() -> ClosedError:

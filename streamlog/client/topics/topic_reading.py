@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.cluster_core import check_open, runtime_of, topic_component_of
 from streamlog.client.handles import OMITTED, selection
 from streamlog.client.reading.duplicates import without_duplicates
+from streamlog.client.reading.growths import growths_of, stages
 from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.reading.pages import Page, Position, position_of, records_before
@@ -132,11 +133,13 @@ class TopicReading:
 
     def _checked_cursor(self, text: object) -> Cursor:
         from streamlog.client.reading import cursors  # not needed to write
+        from streamlog.client.services.timelines import Timelines
 
         check_open(self.cluster)
         topic_id, views = LogFollower(self.cluster, self.topic).views()
         cursor = cursors.parsed_cursor(text, self.topic, topic_id)
         cursors.check_retained(self.topic, cursor.offsets, views)
+        cursors.check_timeline(self.topic, cursor, Timelines(self.cluster))
         cursors.check_tombstones(self.cluster, self.topic, cursor, views)
         self._start = topic_id, views
         return cursor
@@ -181,10 +184,10 @@ class TopicReading:
         return [ranges[number].start if number in ranges else end for number, end in enumerate(ends)], []
 
     def parts_in(self, follower: LogFollower, ranges: dict[int, range], start: Start) -> Iterator[Columns]:
-        """Yield the stored records in some ranges that may match. `start` has the offsets at which these end."""
-        unread = dict(ranges)
-        yield from self._indexed(unread, start)
-        yield from follower.read(unread)
+        """Yield the stored records in some ranges that may match, each key's in order. `start` has the log's ends."""
+        for unread in filter(None, stages(ranges, growths_of(self.cluster, self.topic))):
+            yield from self._indexed(unread, start)
+            yield from follower.read(self._trimmed(follower, unread, self._until))
 
     def records(self) -> Generator[Record, None, None]:
         """Yield the records, and apply the error policy."""
@@ -294,6 +297,10 @@ class TopicReading:
 
     def _all(self, follower: LogFollower) -> Iterator[Columns]:
         ranges = self._ranges(follower)
+        if growths_of(self.cluster, self.topic):
+            yield from self.parts_in(follower, ranges, self.fix_start())
+            yield from self._replacements(follower)
+            return
         unread = dict(ranges)
         yield from self._indexed(unread, self.fix_start())
         if self._has_fixed_end or unread != ranges:
