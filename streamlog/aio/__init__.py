@@ -31,11 +31,13 @@ The package contains these modules:
     share_group      job queues, and `run` with coroutine handlers
     event_store      event stores, whose calls run in worker threads
     transactions     transactions, which begin and end in worker threads
+    transacting      `transact`, whose function runs in a worker thread
     processing       `process` with coroutine handlers
     handover         a coroutine that moves between a thread and the loop
     writes           concurrent calls of `write`, which share commits
     sql              SQL statements for `await` and `async for`
     waiting          the thread pools, and wake-ups from threads into the loop
+    call_hooks       checks that run when a coroutine method is called
     missing_await    error messages for a missing `async` or `await`
 """
 

@@ -20,9 +20,10 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any, Literal, cast, overload
 from weakref import WeakKeyDictionary
 
+from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.consumer import Consumer
 from streamlog.aio.event_store import EventStore
-from streamlog.aio.group import ConsumerGroup
+from streamlog.aio.group import ConsumerGroup, early_stop
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import LoopProcessWorker, in_loop, in_thread
 from streamlog.aio.producer import Producer
@@ -32,6 +33,7 @@ from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
 from streamlog.aio.topic_reading import FollowedRecords, read_records
+from streamlog.aio.transacting import transact
 from streamlog.aio.waiting import Workers, listener_thread
 from streamlog.aio.writes import WriteQueue
 from streamlog.backends.connecting import connect as blocking_connect
@@ -64,6 +66,7 @@ from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
+from streamlog.client.running_function import check_outside_function
 from streamlog.client.services.internals import (
     AsyncCluster,
     backend_of,
@@ -182,6 +185,7 @@ class Opening(NeedsAsyncWith, NeedsAwait):
         return Cluster(workers, blocking)
 
 
+@methods_outside_transact
 class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
     """The asyncio version of `streamlog.Cluster`.
 
@@ -572,7 +576,10 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             options,
         )
         run.make_worker = partial(LoopProcessWorker, asyncio.get_running_loop(), handler)
-        await in_thread(runtime_of(self._blocking).spawn, partial(execute_run, blocking_group, run), run.stop)
+        with early_stop(run):
+            await in_thread(
+                runtime_of(self._blocking).spawn, partial(execute_run, blocking_group, run), run.stop
+            )
         return run.report()
 
     async def run(self, app: Any, stop_at_end: bool = False) -> Report:
@@ -661,8 +668,8 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
         The function is a plain one, and runs in a thread. If the task is cancelled, its writes may still be stored.
         """
-        context = copy_context()  # it identifies the task's transaction and its `process` worker
-        return await self._workers.submit(partial(context.run, self._blocking.transact, function), waits=True)
+        result: T = await transact(self._workers, self._blocking, function)
+        return result
 
     async def clean(self) -> CleanerReport:
         """Apply retention and compaction now instead of waiting for the log cleaner.
@@ -696,6 +703,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             rows = await cluster.sql("SELECT page, COUNT(*) FROM clicks GROUP BY page")
             ```
         """
+        check_outside_function("SQL")
         return Statement(self._workers, lambda: self._blocking.sql(text, *parameters), text)
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
@@ -756,6 +764,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             runs.abandon()
 
 
+@methods_outside_transact
 class Topic(TopicInfo[K, V]):
     """The asyncio version of `streamlog.Topic`.
 
@@ -859,6 +868,7 @@ class Topic(TopicInfo[K, V]):
 
         An `on_error` function runs in the event loop, and may be a coroutine function.
         """
+        check_outside_function("read()")
         check_selection(key, follow, until, after, since, last)
         arguments = key, since, until, last, on_error, after
         prepare = partial(records_of(self._blocking).reading, *arguments)
@@ -1000,6 +1010,7 @@ class Topic(TopicInfo[K, V]):
         await self._workers.call(self._blocking.delete)
 
 
+@methods_outside_transact
 class Partition(PartitionInfo):
     """The asyncio version of `streamlog.Partition`.
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Mapping
 from re import Pattern
 from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
+from streamlog.aio.call_hooks import methods_outside_transact, notes_caller
 from streamlog.aio.consumer_calls import ConsumerCalls, Handler
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
-from streamlog.aio.poll_methods import notes_caller
 from streamlog.aio.waiting import Workers
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from streamlog.config.durations import Seconds
 
 
+@methods_outside_transact
 class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]):
     """The asyncio version of `streamlog.Consumer`.
 

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 from typing_extensions import TypeVar
 
+from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
 from streamlog.client.handles import Handle, formats_of
 
@@ -27,6 +28,7 @@ _appending: Final[WeakKeyDictionary[Workers, asyncio.Semaphore]] = WeakKeyDictio
 """The limit on each cluster's appends. They may wait for a transaction, which needs a thread of the same pool to end."""
 
 
+@methods_outside_transact
 class EventStore(Handle[K, V]):
     """The asyncio version of `streamlog.EventStore`, with the same arguments and errors.
 

@@ -11,15 +11,17 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
 from streamlog.client import signatures
 from streamlog.client.groups.batches import BatchWorker
-from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
+from streamlog.client.groups.consumer_group import is_same_group, prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.worker import GroupWorker, Run
 from streamlog.client.handles import (
@@ -41,15 +43,18 @@ if TYPE_CHECKING:
 
     from streamlog.aio.share_consumer import ShareConsumer
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
-    from streamlog.client.groups.consumer_group import GroupMember
+    from streamlog.client.groups.consumer_group import GroupMember, HandlerGroup
 
 POLL_SECONDS: Final = 1.0
 T = TypeVar("T")
 MemberT = TypeVar("MemberT", bound="Consumer | ShareConsumer")
 Work = Callable[[MemberT], Awaitable[BaseException | None]]
 """A worker's loop, which returns the error that ends the run, if any."""
+_task_runs: Final[dict[object, Run]] = {}
+"""The run that each task is awaiting."""
 
 
+@methods_outside_transact
 class ConsumerGroup(Generic[K_co, V_co]):
     """The asyncio version of `streamlog.ConsumerGroup`, whose members share the partitions of its topics.
 
@@ -296,7 +301,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         self._run, dead_letters = run, run.policy.dead_letters
         worker = _TaskBatchWorker if run.takes_batches else _TaskGroupWorker
         try:
-            with stoppable(run):
+            with stoppable(run), early_stop(run):
                 if dead_letters is not None:
                     run.letters = await self._workers.call(
                         prepare_outputs, self._blocking, None, dead_letters
@@ -329,7 +334,32 @@ class ConsumerGroup(Generic[K_co, V_co]):
 
         Records that are being handled are finished and committed. Call this from the event loop's thread.
         """
-        self._blocking.stop()
+        stop_runs(self._blocking)
+
+
+def stop_runs(group: HandlerGroup) -> None:
+    """Stop a group's runs, including those of tasks that were created but have not had their first step."""
+
+    def stop_earlier() -> None:
+        for task in earlier:
+            if (run := _task_runs.get(task)) is not None and is_same_group(run.group, group):
+                run.stop()
+
+    group.stop()
+    with suppress(RuntimeError):  # this thread has no event loop
+        earlier = asyncio.all_tasks() - {asyncio.current_task()}
+        asyncio.get_running_loop().call_soon(stop_earlier)
+
+
+@contextmanager
+def early_stop(run: Run) -> Iterator[None]:
+    """Let `stop_runs` find the run of the current task."""
+    task = asyncio.current_task()
+    _task_runs[task] = run
+    try:
+        yield
+    finally:
+        _task_runs.pop(task, None)
 
 
 class TaskRun(Run):

@@ -24,6 +24,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.handover import Handover
+from streamlog.aio.waiting import without_stop_iteration
 from streamlog.client.groups.processing import (
     Outputs,
     ProcessRun,
@@ -62,7 +63,7 @@ async def in_thread(
     def work() -> None:
         error: BaseException | None = None
         try:
-            run()
+            without_stop_iteration(run)
         except BaseException as failure:
             error = failure
         with suppress(RuntimeError):  # the event loop has ended without waiting for a stuck handler

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, cast, overload
 
+from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.deferred import (
     PORTION_BYTES_MAX,
     PORTION_RECORDS_MAX,
@@ -45,6 +46,7 @@ from streamlog.client.producing.producer import (
 )
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.producing.watched_topics import send_outgoing
+from streamlog.client.running_function import WRITE_ADVICE, check_outside_function, running_function
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
 from streamlog.errors import BufferExhaustedError, DeliveryError
@@ -65,6 +67,7 @@ if TYPE_CHECKING:
     from streamlog.config.durations import Seconds
 
 
+@methods_outside_transact
 class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
     """The asyncio version of `streamlog.Producer`.
 
@@ -210,8 +213,8 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         """
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
-        if self._transaction is not None:
-            self._transaction._check_sender()
+        if self._transaction is not None or running_function.get():
+            self._check_sender()
         record: tuple[Any, ...] = (topic, value, key, headers, partition, timestamp)
         if not self._deferred and not self._needs_look_up(topic) and not self._backend.is_full:
             return self._blocking.send(*record)
@@ -247,8 +250,8 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
                 It resolves to a sequence of completed futures in the order of `items`, whose `result()`
                 method returns the metadata of all records.
         """
-        if self._transaction is not None:
-            self._transaction._check_sender()
+        if self._transaction is not None or running_function.get():
+            self._check_sender()
         blocking, backend = self._blocking, self._backend
         listed = items if isinstance(items, list) else list(items)
         must_wait = bool(self._deferred) or self._needs_look_up(topic) or backend.is_full
@@ -292,8 +295,8 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             ConfigError: The columns differ in length.
             InvalidTimestampError: A timestamp is invalid or outside the range that the topic accepts.
         """
-        if self._transaction is not None:
-            self._transaction._check_sender()
+        if self._transaction is not None or running_function.get():
+            self._check_sender()
         backend, destination, topic = self._backend, topic, name_of(topic)
         backend.check_sending()
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
@@ -313,6 +316,11 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         else:
             sending.batched(send_outgoing(backend, topic, records, partition))
         return sending
+
+    def _check_sender(self) -> None:
+        check_outside_function("a producer's send", WRITE_ADVICE)
+        if self._transaction is not None:
+            self._transaction._check_sender()
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
         """Create a transaction for use in an `async with` statement.

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.client.handles import OMITTED
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from streamlog.runtime.http_server import HttpServer
 
 
+@methods_outside_transact
 class SchemaRegistry:
     """The schema registry of an asyncio cluster. Arguments and errors are those of the blocking version."""
 

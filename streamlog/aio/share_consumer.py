@@ -14,9 +14,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from streamlog.aio.call_hooks import methods_outside_transact, notes_caller
 from streamlog.aio.consumer_calls import ATTEMPT_SECONDS_MAX, SerialCalls
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
-from streamlog.aio.poll_methods import notes_caller
 from streamlog.aio.waiting import WouldBlock
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.queues.job import Job
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+@methods_outside_transact
 class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
     """The asyncio version of `streamlog.ShareConsumer`, which describes the arguments and errors.
 

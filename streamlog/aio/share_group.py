@@ -9,7 +9,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from streamlog.aio.group import TaskRun
+from streamlog.aio.call_hooks import methods_outside_transact
+from streamlog.aio.group import TaskRun, early_stop, stop_runs
 from streamlog.aio.share_consumer import ShareCalls, ShareConsumer
 from streamlog.aio.time_limit import call_with_timeout
 from streamlog.client import signatures
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+@methods_outside_transact
 class ShareGroup(Generic[K_co, V_co, V_contra]):
     """The asyncio version of `streamlog.ShareGroup`, which describes the arguments and errors.
 
@@ -238,7 +240,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
         return run.recorder.report()
 
     async def _execute(self, run: TaskRun, timeout_ms: int | None, options: dict[str, Any]) -> None:
-        with stoppable(run):
+        with stoppable(run), early_stop(run):
             make, take_turns = await self._call(
                 lambda group: (prepare_run(group, run.policy, options), members_take_turns(group))
             )
@@ -261,7 +263,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
 
     def stop(self) -> None:
         """Stop the group's runs in this process, after the jobs that are being handled."""
-        self._blocking.stop()
+        stop_runs(self._blocking)
 
 
 class _TaskQueueWorker(QueueWorker):

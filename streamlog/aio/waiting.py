@@ -24,6 +24,7 @@ import contextvars
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
@@ -53,6 +54,14 @@ class WouldBlock(BaseException):
     def __init__(self, timeout_ms: float | None) -> None:
         super().__init__(timeout_ms)
         self.timeout_ms = timeout_ms
+
+
+def without_stop_iteration(work: Callable[[], ResultT]) -> ResultT:
+    """Call `work`, and replace a StopIteration as a coroutine does. A future rejects it, and would never be done."""
+    try:
+        return work()
+    except StopIteration as error:
+        raise RuntimeError("a function raised StopIteration, which cannot pass through `await`") from error
 
 
 class LoopWaker:
@@ -134,6 +143,7 @@ class Workers:
         self._process = os.getpid()
         self._pool = thread_pool("streamlog-aio", WAITING_THREADS_MAX if is_remote else THREADS_MAX)
         self._waiting_pool = thread_pool("streamlog-aio-waiting", WAITING_THREADS_MAX)
+        self._transact_pool = thread_pool("streamlog-aio-transact", WAITING_THREADS_MAX)
         self._closed = False
         self._quick_calls = 0
 
@@ -152,16 +162,21 @@ class Workers:
     def waiter(self) -> LoopWaiter:
         return LoopWaiter(self.waker)
 
-    def submit(self, work: Callable[[], ResultT], *, waits: bool = False) -> asyncio.Future[ResultT]:
+    def submit(
+        self, work: Callable[[], ResultT], *, waits: bool = False, transacts: bool = False
+    ) -> asyncio.Future[ResultT]:
         """Run `work` in a thread. Cancelling the future does not stop work that has started.
 
-        Set `waits` if `work` may wait for longer than one broker turn.
+        Set `waits` if `work` may wait for longer than one broker turn. `transact` has its own threads, so that a burst
+        of its calls delays no other work.
         """
+        work = partial(without_stop_iteration, work)
         thread = listener_thread()
         if thread is not None:
             return thread.submit(work)
         self.check_open()
-        return self.loop.run_in_executor(self._waiting_pool if waits else self._pool, work)
+        pool = self._transact_pool if transacts else self._waiting_pool if waits else self._pool
+        return self.loop.run_in_executor(pool, work)
 
     def start(self, work: Callable[[], None]) -> None:
         """Start work that may wait, and that reports its own outcome. Any thread may call this.
@@ -194,7 +209,7 @@ class Workers:
 
         If the caller is cancelled, pass the result to `undo` in a thread, even if the loop has ended.
         """
-        creating = self._pool.submit(make)
+        creating = self._pool.submit(without_stop_iteration, make)
         try:
             return await asyncio.wrap_future(creating)
         except asyncio.CancelledError:
@@ -211,6 +226,7 @@ class Workers:
         self._closed = True
         self._pool.shutdown(wait=False)
         self._waiting_pool.shutdown(wait=False)
+        self._transact_pool.shutdown(wait=False)
 
 
 class ConsumerThread(Workers):
@@ -220,7 +236,7 @@ class ConsumerThread(Workers):
         self.loop = workers.loop
         self.waker = workers.waker
         self._process = workers._process
-        self._pool = self._waiting_pool = thread_pool("streamlog-aio-consumer", 1)
+        self._pool = self._waiting_pool = self._transact_pool = thread_pool("streamlog-aio-consumer", 1)
         self._closed = False
 
     def end_consumer(self) -> None:

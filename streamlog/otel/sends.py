@@ -16,6 +16,7 @@ from typing import Any
 
 from opentelemetry.trace import Span
 
+from streamlog.aio.call_hooks import outside_transact
 from streamlog.aio.cluster import Topic as AsyncTopic
 from streamlog.aio.deferred import DeferredSend, SendingMany
 from streamlog.aio.producer import Producer as AsyncProducer
@@ -184,6 +185,7 @@ def _traced_write(tracing: Tracing, write: Method) -> Method:
 
 
 def _traced_async_write(tracing: Tracing, write: Method) -> Method:
+    @outside_transact
     async def traced(
         self: Any, value: Any, key: Any = None, headers: Any = None, *rest: Any, **options: Any
     ) -> Any:
@@ -232,6 +234,7 @@ def _traced_schedule(tracing: Tracing, schedule: Method) -> Method:
 
 
 def _traced_async_schedule(tracing: Tracing, schedule: Method) -> Method:
+    @outside_transact
     async def traced(self: Any, topic: str, value: Any, key: Any = None, **options: Any) -> Any:
         if not tracing.is_on:
             return await schedule(self, topic, value, key, **options)

@@ -2,10 +2,12 @@
 
 import asyncio
 import random
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -212,6 +214,100 @@ def test_call_outside_the_transaction_is_refused(cluster, prepare, route):
     with pytest.raises(IllegalStateError, match="cannot be part of the transaction of transact"):
         route(cluster, lambda transaction: (transaction.write(events, "begun"), call()))
     assert table.get(KEY) is None and stored_events(cluster) == []
+
+
+# Each entry returns a method and its arguments. The method is looked up before the function runs.
+OUTSIDE_IN_ASYNCIO = {
+    "get": lambda own: (own.table.get, KEY),
+    "items": lambda own: (own.table.items,),
+    "read": lambda own: (own.table.read,),
+    "partition": lambda own: (own.table[0].read,),
+    "write": lambda own: (own.table.write, 1, KEY),
+    "update": lambda own: (own.table.update, KEY, abs, 1),
+    "append": lambda own: (own.store.append, b"k", [b"v"]),
+    "history": lambda own: (own.store.read, b"k"),
+    "schedule": lambda own: (partial(own.queue.schedule, delay=1), "events", b""),
+    "cancel": lambda own: (own.queue.cancel, "job"),
+    "acknowledge": lambda own: (own.queue.consumer().commit,),
+    "send": lambda own: (own.producer.send, own.table, 1, KEY),
+    "send_many": lambda own: (own.producer.send_many, own.table, [(KEY, 1)]),
+    "send_columns": lambda own: (own.producer.send_columns, "events", [b"sent"]),
+    "flush": lambda own: (own.producer.flush,),
+    "poll": lambda own: (own.cluster.consumer().poll,),
+    "lag": lambda own: (own.cluster.consumer_group("g", ["events"]).lag,),
+    "schemas": lambda own: (own.cluster.schemas.get, "subject"),
+    "sql": lambda own: (own.cluster.sql, "SELECT * FROM counts"),
+    "declare_topic": lambda own: (own.cluster.declare_topic, "other"),
+    "transact": lambda own: (own.cluster.transact, pytest.fail),
+}
+
+
+@cells(prepare=OUTSIDE_IN_ASYNCIO, where=in_a_directory)
+def test_call_on_an_asyncio_object_is_refused(cluster, prepare):
+    table, events = declare(cluster), declare_events(cluster)
+
+    async def main():
+        workers = Workers()
+        own = SimpleNamespace(cluster=aio.Cluster(workers, cluster))
+        own.table, own.store = await declare(own.cluster), await own.cluster.event_store("log")
+        own.queue = own.cluster.share_group("q", ["events"])
+        async with own.cluster.producer() as own.producer:
+            call = partial(*prepare(own))
+            with pytest.raises(IllegalStateError, match="cannot be part of the transaction of transact"):
+                await own.cluster.transact(lambda transaction: (transaction.write(events, "begun"), call()))
+        workers.close()
+
+    asyncio.run(main())
+    assert table.get(KEY) is None and stored_events(cluster) == []
+
+
+def burst_of_threads(cluster, functions):
+    with ThreadPoolExecutor(len(functions)) as pool:
+        list(pool.map(cluster.transact, functions))
+
+
+def burst_of_tasks(cluster, functions):
+    async def main():
+        workers = Workers()
+        await asyncio.gather(*map(aio.Cluster(workers, cluster).transact, functions))
+        workers.close()
+
+    asyncio.run(main())
+
+
+@cells(
+    burst={"threads": burst_of_threads, "tasks": burst_of_tasks},
+    read=READS,
+    other_rows={"own": 60, "shared": 20},
+    where=in_a_directory,
+    sample=4,
+)
+def test_work_grows_linearly_with_a_burst(cluster, burst, read, other_rows):
+    table, calls = declare(cluster), []
+    stock = cluster.declare_topic("stock", key=int, value=int, table=True, partitions=2)
+
+    def sell(number, transaction):
+        calls.append(number)
+        transaction.write(stock, transaction.get(stock, number % other_rows, 0) + 1, key=number % other_rows)
+        transaction.write(table, read(transaction, table) + 1, key=KEY)
+        time.sleep(0.002)  # the calls overlap
+
+    burst(cluster, [partial(sell, number) for number in range(60)])
+    assert table.get(KEY) == sum(dict(stock.items()).values()) == 60
+    assert len(calls) <= 4 * 60
+
+
+@cells(where=in_a_directory)
+def test_work_of_update_grows_linearly_too(cluster):
+    table, calls = declare(cluster), []
+
+    def add(count):
+        calls.append(time.sleep(0.002))
+        return count + 1
+
+    with ThreadPoolExecutor(80) as pool:
+        list(pool.map(lambda _: table.update(KEY, add, 0), range(80)))
+    assert table.get(KEY) == 80 and len(calls) <= 4 * 80
 
 
 @cells(where=lambda backend: backend == "kafka", sample=1)

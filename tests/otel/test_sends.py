@@ -209,3 +209,15 @@ with streamlog.open(":memory:") as owner, owner.listen() as listener:
         cluster.consumer().close()
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_traced_asyncio_calls_are_refused_in_transact(traces):
+    async def main():
+        async with streamlog.aio.open(":memory:") as cluster:
+            topic = await cluster.create_topic("in", 2)
+            queue = cluster.share_group("q", [topic])
+            for function in (lambda _: topic.write(b""), lambda _: queue.schedule(topic, b"", delay=1)):
+                with pytest.raises(errors.IllegalStateError, match="transact"):
+                    await cluster.transact(function)
+
+    asyncio.run(main())

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.client.cluster_core import ClusterCore
+from streamlog.client.cluster_core import ClusterCore, runtime_of
 from streamlog.client.handles import T
+from streamlog.client.services.conflict_lines import Place
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,10 +53,21 @@ class TransactMixin(ClusterCore):
             cluster.transact(pay)
             ```
         """
-        from importlib import import_module
+        place = Place(runtime_of(self).waiter())
+        try:
+            return transacting(self, function, place)()
+        finally:
+            place.leave()
 
-        self._check_open()
-        self._backend.check_may_write("transact()")
-        producers = [one for handle in list(self._opened.handles) for one in list(handle._producers)]
-        result: T = import_module(CALLS).transact(self, function, producers)
-        return result
+
+def transacting(
+    cluster: TransactMixin, function: Callable[[TableTransaction], T], place: Place
+) -> Callable[[], T]:
+    """Check a call of `transact`, and return its loop, which can be resumed after the place's waiter has raised."""
+    from importlib import import_module
+
+    cluster._check_open()
+    cluster._backend.check_may_write("transact()")
+    producers = [one for handle in list(cluster._opened.handles) for one in list(handle._producers)]
+    run: Callable[[], T] = import_module(CALLS).transacting(cluster, function, producers, place)
+    return run

@@ -503,6 +503,11 @@ def stoppable(run: Run) -> Iterator[None]:
         pitfalls.log_totals()
 
 
+def is_same_group(one: HandlerGroup, other: HandlerGroup) -> bool:
+    """Return whether `stop` on either handle ends the runs of both."""
+    return one._runs is other._runs
+
+
 def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:
     """Create a run's dead-letter topic, if it has one, and record its outputs for `Cluster.flow`.
 

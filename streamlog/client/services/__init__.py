@@ -6,6 +6,7 @@ internals                        access to a cluster's private state, for other 
 queue_names, queue_topics        the share groups and their topics
 topic_options, derived_topics    validation of topic options; creation of topics for streams, SQL and connectors
 appender, record_sizes, letters  writing single batches and dead letters, and the limit on their size
+conflict_lines                   the order in which `transact` and `update` try again after a conflict
 flow_registry, offset_history    the stored facts about components and their committed offsets
 staleness, timelines             whether a directory or topic was replaced or restored
 locks, moving                    named locks; the interface through which a mirror moves state

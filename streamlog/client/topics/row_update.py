@@ -29,6 +29,7 @@ from streamlog.client.handles import DELETE
 from streamlog.client.producing.producer import backend_of, place_alone
 from streamlog.client.producing.watched_topics import Write, report, watchers
 from streamlog.client.services.appender import Appender
+from streamlog.client.services.conflict_lines import Lines, Place
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.attempts import Attempts
 from streamlog.client.topics.stored_rows import Found
@@ -107,17 +108,33 @@ class RowUpdate:
 
     def run(self) -> Any:
         """Drive the update in this thread, and return the new value."""
-        while True:
-            if self.needs_call:
-                result = self._function(self.value)
-                if iscoroutine(result):
-                    result.close()
-                    raise invalid_argument("function", repr(self._function), "a function that is not async")
-                self.propose(result)
-            elif self.pause_ms:
-                self._runtime.waiter().wait(self.pause_ms)
-            if self.step():
+        while not self.attempts.conflicts:
+            if self._advance():
                 return self.value
+        place = Place(self._runtime.waiter())
+        try:
+            while True:
+                place.join(
+                    component_of(self._cluster, Lines), self.attempts.ticket, [(self._rows.topic, self.key)]
+                )
+                while place.wait(self.attempts.claim_ms(0)):
+                    self._check_deadline("earlier calls were still updating it")
+                    self.restart()
+                if self._advance():
+                    return self.value
+        finally:
+            place.leave()
+
+    def _advance(self) -> bool:
+        if self.needs_call:
+            result = self._function(self.value)
+            if iscoroutine(result):
+                result.close()
+                raise invalid_argument("function", repr(self._function), "a function that is not async")
+            self.propose(result)
+        elif self.pause_ms:
+            self._runtime.waiter().wait(self.pause_ms)
+        return self.step()
 
     def propose(self, value: Any) -> None:
         """Accept the function's result. Raise ConfigError for None, unless the function was given no row."""

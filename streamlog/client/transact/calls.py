@@ -31,6 +31,7 @@ from streamlog.client.producing.watched_topics import Write, watchers
 from streamlog.client.running_function import check_outside_function, running_function
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.services.appender import Appender
+from streamlog.client.services.conflict_lines import Lines, Place, Row
 from streamlog.client.services.record_sizes import explained
 from streamlog.client.topics.attempts import Attempts
 from streamlog.client.topics.row_update import later_timestamp, report_stored
@@ -62,10 +63,13 @@ CLAIM_CONFLICTS: Final = 1
 """The number of conflicts after which a caller claims its rows."""
 
 
-def transact(
-    cluster: ClusterClients, function: Callable[[TableTransaction], Any], producers: list[Producer]
-) -> Any:
-    """Implement `Cluster.transact`. The function must not use the `producers`, which are all that are open."""
+def transacting(
+    cluster: ClusterClients,
+    function: Callable[[TableTransaction], Any],
+    producers: list[Producer],
+    place: Place,
+) -> Callable[[], Any]:
+    """Return the loop of `Cluster.transact`. The function must not use the `producers`, which are all that are open."""
     if is_remote(cluster):
         raise UnsupportedOperationError(
             "transact() is not available on kafka://, because Apache Kafka cannot write conditionally; send each "
@@ -78,15 +82,20 @@ def transact(
         raise as_mistake(invalid_argument("function", function, "a function that takes the transaction"))
     check_outside_function("transact()", "pass the transaction to the inner function instead")
     check_outside_transaction("transact()", None)
-    return _Calls(cluster, function, producers).run()
+    return _Calls(cluster, function, producers, place).run
 
 
 class _Calls:
     """The state of one `transact`."""
 
     def __init__(
-        self, cluster: ClusterClients, function: Callable[[TableTransaction], Any], producers: list[Producer]
+        self,
+        cluster: ClusterClients,
+        function: Callable[[TableTransaction], Any],
+        producers: list[Producer],
+        place: Place,
     ) -> None:
+        self._place = place
         self._producers = producers
         self._cluster = cluster
         self._function = function
@@ -96,8 +105,13 @@ class _Calls:
         """The latest lookup in each table."""
 
     def run(self) -> Any:
-        while True:
-            work = Work(self._cluster, self._attempts.ticket, self._pause, self._schedule_of)
+        attempts, place = self._attempts, self._place
+        while not place.has_left:  # the task of an asyncio call may be cancelled
+            if attempts.conflicts:
+                self._check_limits("other writers kept changing its rows")
+                if place.wait(attempts.claim_ms(0)):
+                    continue
+            work = Work(self._cluster, attempts.ticket, self._pause, self._schedule_of)
             try:
                 result = self._call(work)
             except Exception:
@@ -106,8 +120,12 @@ class _Calls:
             else:
                 if self._commit(work, work.changes):
                     return result
-            self._attempts.conflicts += 1
-            self._check_limits("another writer changed one of its rows each time")
+            attempts.conflicts += 1
+            if not work.changed:  # only the broker has noticed the conflict
+                self._read_again(work)
+            changed: list[Row] = [*work.changed] or [(topic, None) for topic in work.scans]
+            if changed:
+                place.join(component_of(self._cluster, Lines), attempts.ticket, changed)
 
     def _call(self, work: Work) -> Any:
         # A producer's fast path checks nothing, and a watcher keeps a topic's records off it.
@@ -152,7 +170,8 @@ class _Calls:
         attempts = self._attempts
         claim_ms = attempts.claim_ms(CLAIM_CONFLICTS)
         while True:
-            reads, is_outdated = self._read_again(work)
+            reads = self._read_again(work)
+            is_outdated = bool(work.changed)
             if is_outdated and not (claim_ms and reads):
                 return False
             if not changes and not (reads and (claim_ms or work.scans)):
@@ -172,10 +191,9 @@ class _Calls:
                 self._note_stored(changes, records, produced)
                 return True
 
-    def _read_again(self, work: Work) -> tuple[list[TableRead], bool]:
-        """Return the conditions for the broker, and whether a row or a job has changed already."""
+    def _read_again(self, work: Work) -> list[TableRead]:
+        """Return the conditions for the broker, and note the rows and jobs that have changed already."""
         reads: dict[str, TableRead] = {}
-        is_outdated = False
         for (topic, key), state in work.rows.items():
             before = state.stored
             current = state.stored = work.decided_row(state.rows, key)
@@ -185,7 +203,7 @@ class _Calls:
                 before.latest,
                 before.found.topic_id,
             ):
-                is_outdated = True
+                work.changed[topic, key] = None
             # The table's first read has the lowest offsets.
             read = reads.get(topic) or reads.setdefault(
                 topic, TableRead(topic, found.topic_id, ends_of(found.views), [])
@@ -195,9 +213,10 @@ class _Calls:
         conditions = [*reads.values(), *[read for read, _ in work.scans.values()]]
         for (schedule, key), offset in work.jobs.items():
             current_offset, job_read = schedule.look_up(key)
-            is_outdated |= current_offset != offset
+            if current_offset != offset:
+                work.changed[job_read.topic, key] = None
             conditions.append(job_read)
-        return conditions, is_outdated
+        return conditions
 
     def _placed(self, changes: list[Change]) -> list[PlacedRecord] | None:
         """Choose partitions and timestamps. Return None if a table has other partitions than it was read with."""

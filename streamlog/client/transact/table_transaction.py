@@ -84,6 +84,8 @@ class Work:
         self.own_jobs: dict[tuple[Schedule, bytes], bool] = {}
         """Whether each job that the transaction has scheduled or cancelled will be waiting."""
         self.changes: list[Change] = []
+        self.changed: dict[RowId, None] = {}
+        """The rows and jobs that another writer has changed since they were first read."""
 
     def row(self, rows: TableRows, key: bytes) -> RowState:
         state = self.rows.get((rows.topic, key))

@@ -4,13 +4,16 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from dataclasses import dataclass
-from threading import Event
+from functools import partial
+from threading import Barrier, Event
 
 import pytest
 
 import streamlog
 from streamlog import aio
+from streamlog.aio.waiting import WAITING_THREADS_MAX
 from streamlog.broker.partitions.drafts import PartitionDraft
+from streamlog.client.services import conflict_lines
 from streamlog.client.services.appender import Appender
 from streamlog.errors import (
     ConfigError,
@@ -286,3 +289,71 @@ def test_tasks_use_the_topics_and_queues_of_asyncio():
             return sorted(numbers), sorted([job.value async for job in queue.scheduled()])
 
     assert asyncio.run(main()) == (list(range(1, 51)),) * 2
+
+
+class Loser:
+    """A function that loses its first call to a plain write, and runs `retry` in its second."""
+
+    def __init__(self, rows, key, retry=lambda: None):
+        self.rows, self.key, self.retry, self.calls = getattr(rows, "_blocking", rows), key, retry, 0
+
+    def __call__(self, transaction):
+        self.calls += 1
+        transaction.write(self.rows, transaction.get(self.rows, self.key, 0) + 1, key=self.key)
+        if self.calls == 1:
+            Context().run(self.rows.write, 0, key=self.key)
+        elif self.calls == 2:
+            self.retry()
+
+
+async def wait_for(condition):
+    await asyncio.to_thread(until, condition)
+
+
+def test_losers_hold_up_no_call_on_other_rows(monkeypatch):
+    monkeypatch.setattr(conflict_lines, "PATIENCE_MS", 60_000)
+    may_finish, together = Event(), Barrier(2)
+
+    async def main():
+        async with aio.open(":memory:") as cluster:
+            rows = await declare(cluster)
+            losers = [Loser(rows, "a", partial(may_finish.wait, 25)) for _ in range(2 * WAITING_THREADS_MAX)]
+            tasks = [asyncio.create_task(cluster.transact(losers[0]))]
+            await wait_for(lambda: losers[0].calls == 2)
+            tasks += [asyncio.create_task(cluster.transact(loser)) for loser in losers[1:]]
+            await wait_for(lambda: all(loser.calls for loser in losers))
+            await asyncio.gather(
+                *[cluster.transact(Loser(rows, key, partial(together.wait, 25))) for key in "bc"]
+            )
+            assert {loser.calls for loser in losers[1:]} == {1}
+            for task in tasks[1:-1]:
+                task.cancel()
+            may_finish.set()
+            await asyncio.gather(tasks[0], tasks[-1])
+            return dict(await rows.items())
+
+    assert asyncio.run(main()) == {"a": 2, "b": 1, "c": 1}
+
+
+def test_running_functions_leave_threads_for_other_calls():
+    may_finish, begun = Event(), []
+
+    async def main():
+        async with aio.open(":memory:") as cluster:
+            rows = await declare(cluster)
+            calls = [cluster.transact(lambda _: begun.append(1) or may_finish.wait(5)) for _ in range(40)]
+            results = asyncio.gather(*calls)
+            await wait_for(lambda: len(begun) >= WAITING_THREADS_MAX)
+            await rows.update("a", abs, 1)
+            may_finish.set()
+            return await results
+
+    assert all(asyncio.run(main()))
+
+
+def test_stuck_function_holds_up_other_losers_only_briefly(cluster, monkeypatch):
+    monkeypatch.setattr(conflict_lines, "PATIENCE_MS", 10)
+    rows = declare(cluster)
+    with ThreadPoolExecutor(1) as pool:
+        cluster.transact(Loser(rows, "a", lambda: pool.submit(cluster.transact, Loser(rows, "a")).result(25)))
+    assert rows.get("a") == 2

@@ -1,20 +1,23 @@
-"""The decorator for a consumer's `poll`, which notes the task that calls them.
+"""Decorators for coroutine methods that must act when they are called.
 
-The body of a coroutine cannot do that. It runs in another task if the caller passes it to `asyncio.shield`, to
-`asyncio.gather` or, before Python 3.12, to `asyncio.wait_for`.
+The body of a coroutine cannot do that. It never runs if the caller does not await it. And it runs in another task if
+the caller passes it to `asyncio.shield`, to `asyncio.gather` or, before Python 3.12, to `asyncio.wait_for`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
+from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from streamlog.client.consuming.polled_list import PolledList
+from streamlog.client.running_function import WRITE_ADVICE, check_outside_function, running_function
 from streamlog.runtime.hooks.pollers import caller_id
 
 MethodT = TypeVar("MethodT", bound=Callable[..., Coroutine[Any, Any, Any]])
+ClassT = TypeVar("ClassT", bound=type)
 
 
 def notes_caller(method: MethodT) -> MethodT:
@@ -22,12 +25,26 @@ def notes_caller(method: MethodT) -> MethodT:
     return cast(MethodT, _PollMethod(method))
 
 
-class _PollMethod:
+def outside_transact(method: MethodT) -> MethodT:
+    """Make a method raise IllegalStateError in a `transact` function, which could only drop the coroutine."""
+    return cast(MethodT, _Method(method))
+
+
+def methods_outside_transact(cls: ClassT) -> ClassT:
+    """Apply `outside_transact` to the public coroutine methods of a class."""
+    for name, member in list(vars(cls).items()):
+        if iscoroutinefunction(member) and not name.startswith("_"):
+            setattr(cls, name, outside_transact(member))
+    return cls
+
+
+class _Method:
     """A proxy that `inspect` and `unittest.mock` recognize as the coroutine function that it wraps.
 
     A plain function would need `inspect.markcoroutinefunction`, which is new in Python 3.12.
     """
 
+    __slots__ = ("__dict__", "__weakref__", "_method")  # `functools.wraps` must not copy `_method`
     __class__ = FunctionType  # type: ignore[assignment]
 
     def __init__(self, method: Callable[..., Coroutine[Any, Any, Any]]) -> None:
@@ -37,9 +54,16 @@ class _PollMethod:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._method, name)
 
-    def __get__(self, consumer: object, owner: type | None = None) -> Callable[..., Any]:
-        return self if consumer is None else MethodType(self, consumer)
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        return self if instance is None else MethodType(self, instance)
 
+    def __call__(self, /, *arguments: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        if running_function.get():
+            check_outside_function(f"{self._method.__name__}()", WRITE_ADVICE)
+        return self._method(*arguments, **options)
+
+
+class _PollMethod(_Method):
     def __call__(self, consumer: Any, /, *arguments: Any, **options: Any) -> Coroutine[Any, Any, Any]:
         caller = caller_id()
 
