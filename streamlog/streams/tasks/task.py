@@ -247,10 +247,6 @@ class Task:
                     by_row.add(number)
         self._by_row = sorted(by_row)
         """The steps that can run in chunks."""
-        self._gains_by_chunks = speedups is None or any(
-            self._steps[number][0] is not handed_on for number in by_row
-        )
-        """If only windows follow the sources, the C extension is just as fast without chunks."""
         self._gatherers: dict[int, tuple[Any, int]] = {
             number: (operate, parents[0])
             for number, (operate, parents, _) in enumerate(self._steps)
@@ -265,6 +261,12 @@ class Task:
             if parent in by_row
         } | {numbers[move.parents[0]] for move in plan.sends if numbers[move.parents[0]] in by_row}
         """The steps whose chunks must be concatenated for a later step."""
+        self._gains_by_chunks = speedups is None or any(
+            operate is not handed_on and (parents or number not in self._handed_over)
+            for number, (operate, parents, _) in enumerate(self._steps)
+            if number in by_row
+        )
+        """If only windows or steps on whole batches follow the sources, the C extension needs no chunks."""
 
     def _runs_before(self, node: Node, other: Node) -> bool:
         """Return whether a step gets each row before another one does, with and without chunks."""

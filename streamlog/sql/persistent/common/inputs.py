@@ -306,7 +306,7 @@ def flow_of(
     format: Any = JsonRows(app.program, schema)
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     if has_key is not None:
-        stream = _by_presence_of_key(stream, has_key)
+        stream = _by_presence_of_key(stream, has_key, in_chunks=bool(within))  # chunks speed up decoding
     if side.is_table:
         app.program.table_topics.add(source.name)
         if side.keys.captured_table is not None:
@@ -353,7 +353,7 @@ def flow_of(
     return RowFlow(of, schema, side.is_table, keys, None if moves else source.joined_partitions)
 
 
-def _by_presence_of_key(stream: Stream[Any, Any], has_key: bool) -> Stream[Any, Any]:
+def _by_presence_of_key(stream: Stream[Any, Any], has_key: bool, in_chunks: bool) -> Stream[Any, Any]:
     """Keep the records of a source that have a key, or those that have none, without decoding any."""
 
     def operate(rows: RowBatch) -> RowBatch | None:
@@ -364,7 +364,7 @@ def _by_presence_of_key(stream: Stream[Any, Any], has_key: bool) -> Stream[Any, 
     assert isinstance(stream.node, SourceNode)
     stream.node.drives_time = not has_key  # Such records are rare, so the others must close their windows.
     node = Node(
-        "keyed" if has_key else "keyless", [stream.node], lambda _: operate, passes=ALL, is_by_row=True
+        "keyed" if has_key else "keyless", [stream.node], lambda _: operate, passes=ALL, is_by_row=in_chunks
     )
     return stream.program.stream(stream.program.add(node), stream.key_format, stream.value_format)
 
@@ -507,7 +507,7 @@ class RowDecoder:
         make = self._schema.type
         block = self._side.source.columns_of(batch, self._names)
         columns = [block[name] for name in self._names]
-        rows = list(map(make, *columns)) if columns else [make() for _ in values]
+        rows = list(map(make, *columns)) if columns else [make()] * len(values)
         if self._side.has_values and has_none(values):
             return [None if value is None else row for value, row in zip(values, rows, strict=True)]
         return rows
