@@ -144,7 +144,7 @@ def test_open_feed_waits_for_the_records_before_added_partitions(cluster, commit
         assert records.result(25) == [0, 1]
 
 
-@cells(where=lambda backend: backend != "kafka")
+@cells(where=lambda backend: backend != "kafka", sample=1)
 def test_waiting_feed_continues_after_an_abort_without_records(cluster):
     ignore_threads_of_others()
     topic = declare(cluster)

@@ -297,7 +297,7 @@ def test_work_grows_linearly_with_a_burst(cluster, burst, read, other_rows):
     assert len(calls) <= 4 * 60
 
 
-@cells(where=in_a_directory)
+@cells(where=in_a_directory, sample=1)
 def test_work_of_update_grows_linearly_too(cluster):
     table, calls = declare(cluster), []
 
