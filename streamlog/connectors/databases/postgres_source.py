@@ -319,6 +319,7 @@ class PostgresSource(Source):
         key_types = {name: types.specs.get(name) if types else None for name in keys}
         location = self._location(relation) if is_alone else None
         rows = described_rows(key_types, is_object=True, is_unique=True, location=location)
+        rows = rows if is_alone else msgspec.structs.replace(rows, has_versions=True)
         self.destination.describe(topic, rows, deletes_old_keys=is_alone)
 
     def _rows_of(self, relation: Relation) -> TopicRows:

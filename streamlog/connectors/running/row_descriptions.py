@@ -40,7 +40,7 @@ def described_rows(
     """
     kinds = {name: _kind(spec) for name, spec in key_types.items()}
     if not kinds:
-        return Description(value=Encoding("json"), location=location, has_versions=is_unique)
+        return Description(value=Encoding("json"), location=location)
     if is_object:
         fields = tuple(Field(name, TypeShape(kind)) for name, kind in kinds.items())
         key = Encoding("row", TypeShape("record", fields=fields))
@@ -76,7 +76,7 @@ def described_files(key: tuple[str, ...], *, is_table: bool) -> Description:
     """Return the description of rows from files. The key columns have no types, since files may differ in those."""
     rows = described_rows(dict.fromkeys(key), is_object=len(key) > 1, is_unique=is_table, location=FILES)
     row_number = Encoding("text", TypeShape("long"))
-    return replace(rows, key=row_number, kind=TABLE) if is_table and not key else rows
+    return replace(rows, key=row_number, kind=TABLE, has_versions=True) if is_table and not key else rows
 
 
 def file_of(record: Record) -> bytes | None:

@@ -13,6 +13,7 @@ import pytest
 import streamlog
 from streamlog import connectors
 from streamlog.connectors.mirror.mirror_run import Mirror
+from streamlog.errors import SqlError
 from tests.connectors.conftest import cluster
 from tests.connectors.http_server import serving
 from tests.integration.connectors.postgres_database import Tables, copy, server, tables
@@ -188,6 +189,7 @@ def test_default_reaches_the_rows_of_a_table_without_a_key(cluster, tables: Tabl
     assert copy(cluster, tables.url, "t") == []
     export(cluster, "copy", evolving())
     assert in_sqlite("SELECT b FROM t") == list(map(tuple, cluster.sql("SELECT b FROM t"))) == [(7,)]
+    assert cluster.sql("CREATE TABLE totals AS SELECT SUM(b) AS n FROM t; SELECT n FROM totals")[0].n == 7
     export(cluster, "own", connectors.sql(tables.url, "own"))  # it may not alter this table
     assert tables.run("SELECT * FROM own") == [(1,)]
 
@@ -243,3 +245,21 @@ def test_several_tables(cluster, tables: Tables, topic_per_table: bool) -> None:
     assert [in_sqlite(f'SELECT x FROM "{prefix}{name}"') for name in "ab"] == [[(7,)], [(8,)]]
     found = {tuple(row) for topic in topics[:2] for row in cluster.sql(f"SELECT id, x FROM TOPIC '{topic}'")}
     assert found == {(1, 7), (2, 8)}
+
+
+def test_query_of_several_tables_in_one_topic_counts_no_row_twice(cluster, tables: Tables) -> None:
+    cluster.create_topic("shop", partitions=2)
+    tables.run(
+        *(
+            f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT); INSERT INTO {name} VALUES (1, 5)"
+            for name in "ab"
+        )
+    )
+    copy(cluster, tables.url, ["a", "b"], to="shop")
+    assert cluster.sql("SELECT SUM(n) FROM shop")[0][0] == 10
+    tables.run("UPDATE a SET n = 6")
+    copy(cluster, tables.url, ["a", "b"], to="shop")
+    with pytest.raises(SqlError, match="several versions of a row"):
+        cluster.sql("SELECT SUM(n) FROM shop")
+    cluster.sql("CREATE TABLE a (id INT PRIMARY KEY, n INT) WITH (kafka_topic='shop')")
+    assert cluster.sql("SELECT SUM(n) FROM a")[0][0] == 6
