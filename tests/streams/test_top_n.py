@@ -44,7 +44,7 @@ def largest(values, n, smallest=False):
 
 def by_item(values, n, smallest=False):
     found = {
-        str(item or NULL_KEY): largest([one for one in values if one["item"] == item], n, smallest)
+        str(item): largest([one for one in values if one["item"] == item], n, smallest)
         for item in (1, 2, 3, None)
     }
     return {item: some for item, some in found.items() if some}
