@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from streamlog.client.rows import ResultWarning
 from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGroupError, StreamlogError
 from streamlog.runtime import new_lock
+from streamlog.sql import syntax
 from streamlog.sql.execution import collecting_warnings, warn
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, TOPIC, Catalogue, CatalogueEntry
@@ -19,15 +20,15 @@ from streamlog.sql.persistent.planner import Planner
 from streamlog.sql.persistent.upgrade.steps import upgraded, with_target_class
 from streamlog.sql.persistent.workers.catch_up import CatchUp
 from streamlog.sql.persistent.workers.chains import Chains
-from streamlog.sql.persistent.workers.query_group import QueryGroup
+from streamlog.sql.persistent.workers.query_group import SESSION_MS, QueryGroup, edit_group
 from streamlog.sql.persistent.workers.supervisor import Workers
 from streamlog.sql.persistent.workers.worker import QueryWorker
 from streamlog.sql.pull.materialized_tables import MaterializedTables
 from streamlog.sql.statements.assertions import AssertedOffsets
+from streamlog.streams.for_sql.running import group_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql import syntax
     from streamlog.sql.persistent.workers.error_policy import ErrorOptions
 
 _EARLIER_INPUTS: Final = STATUS_PREFIX + "inputs:"
@@ -101,6 +102,20 @@ class Context:
         if policy.dead_letters in used:
             message = f"dead_letters={policy.dead_letters!r} is a topic that the query reads or writes"
             raise error_at(text, node.at, node.width, message)
+
+    @contextmanager
+    def locking(self, statement: syntax.Node) -> Iterator[None]:
+        """Keep the statements of other clients from changing the existing queries that a statement changes."""
+        entries = self.catalogue.entries()
+        names: list[str] = []
+        if isinstance(statement, (syntax.Control, syntax.Drop)) or (
+            isinstance(statement, syntax.CreateAs) and statement.or_replace
+        ):
+            names = sorted(entries) if statement.name is None else [statement.name.upper()]
+        with ExitStack() as locks:
+            for entry in (entries[name] for name in names if name in entries and entries[name].query):
+                locks.enter_context(group_lock(self.cluster, edit_group(entry.name), TOPIC, SESSION_MS))
+            yield
 
     def pause(self, entry: CatalogueEntry) -> None:
         """Pause a query, and wait until it has stopped in every process.

@@ -15,6 +15,8 @@ _warnings: Final[ContextVar[dict[ResultWarning, None] | None]] = ContextVar(
     "streamlog.sql.warnings", default=None
 )
 is_read_only: Final = ContextVar("streamlog.sql.read_only", default=False)
+seen_revisions: Final[ContextVar[dict[str, int] | None]] = ContextVar("streamlog.sql.revisions", default=None)
+"""The revision that the current SELECT has first seen of each query that feeds it, by uppercase name."""
 
 
 @contextmanager
@@ -32,6 +34,12 @@ def warn(warnings: Iterable[ResultWarning]) -> None:
     """Attach warnings to the result of the current statement."""
     if (collected := _warnings.get()) is not None:
         collected.update(dict.fromkeys(warnings))
+
+
+def current_warnings() -> dict[ResultWarning, None]:
+    """Return the warnings that the current statement has collected so far, in order."""
+    collected = _warnings.get()
+    return {} if collected is None else collected
 
 
 def warn_by_name(name: str, subject: str, message: str, topic: str, remedy: str | None = None) -> None:

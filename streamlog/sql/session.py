@@ -24,7 +24,13 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import be_strict, collecting, null_warnings
-from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
+from streamlog.sql.execution import (
+    check_may_change,
+    collecting_warnings,
+    current_warnings,
+    reading_only,
+    seen_revisions,
+)
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
 from streamlog.sql.functions.zone_marks import marking_zones, with_zones, without_marks, without_zone
@@ -146,14 +152,37 @@ class Sql:
         run = _STATEMENTS[type(part.statement)]
         if not isinstance(part.statement, _CHANGES):
             return run(self._context, text, part, parameters)
+        context = self._context
         while True:
-            with suppress(ConcurrentChangeError), self._context.changing, self._context.catalogue.editing():
-                return run(self._context, text, part, parameters)
+            with (
+                suppress(ConcurrentChangeError),
+                context.changing,
+                context.locking(part.statement),
+                context.catalogue.editing(),
+            ):
+                return run(context, text, part, parameters)
 
     def _query(self, text: str, query: syntax.Query, parameters: Parameters) -> Rows:
         if query.emit is not None:
             return push(self._context, text, query, parameters)
-        return self._prepared.ask(text, query, parameters).rows
+        catalogue, warnings = self._context.catalogue, current_warnings()
+        earlier = len(warnings)
+        while (
+            True
+        ):  # A SELECT starts over if a view has changed meanwhile, because it may have rows of two versions.
+            seen: dict[str, int] = {}
+            token = seen_revisions.set(seen)
+            try:
+                result = self._prepared.ask(text, query, parameters)
+                if not seen or catalogue.has_revisions(seen):
+                    return result.rows
+            except SqlError:
+                if not seen or catalogue.has_revisions(seen):
+                    raise
+            finally:
+                seen_revisions.reset(token)
+            while len(warnings) > earlier:
+                warnings.popitem()
 
     def function(
         self, given: Callable[..., Any] | None = None, *, name: str | None = None, returns: str = "ANY"

@@ -78,6 +78,9 @@ class Hooks:
     def on_retry(self, error: str | None) -> None:
         """Receive the error that the run keeps retrying, or None once it has recovered."""
 
+    def on_publish(self) -> None:
+        """Prepare for a rebuild to write its results, which are complete."""
+
     def explain_refusal(self, plan: Plan) -> str:
         """Return the error message for the findings that prevent a run."""
         return str(plan)

@@ -52,6 +52,11 @@ def test_branches_have_the_common_type(cluster):
         ("n * INTERVAL 12 HOURS", [datetime(2026, 1, 5, 12), datetime(2026, 1, 6)]),
         ("n * INTERVAL 1 DAY", [date(2026, 1, 6), date(2026, 1, 7)]),
         ("INTERVAL 1 MONTH", [date(2026, 2, 5)] * 2),
+        ("EXPLODE(GENERATE_SERIES(n, n)) * INTERVAL 1 DAY", [date(2026, 1, 6), date(2026, 1, 7)]),
+        (
+            "EXPLODE(SLICE(ARRAY[n / 2e0], 1, 1)) * INTERVAL 1 DAY",
+            [datetime(2026, 1, 5, 12), datetime(2026, 1, 6)],
+        ),
     ],
 )
 def test_date_plus_interval_has_a_type(cluster, source, interval, expected):

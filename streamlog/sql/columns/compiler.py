@@ -37,6 +37,7 @@ from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
 from streamlog.sql.functions import numeric, time_functions
+from streamlog.sql.functions.arrays import FOR_EACH
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.fitting import fitted, number_for
 from streamlog.sql.functions.like import like_pattern, searched_text
@@ -117,6 +118,8 @@ class Compiler:
         self.names: dict[str, object] = {}
         self._locals: list[dict[str, str]] = []
         """The parameters of the lambdas that enclose the current expression."""
+        self._arrays: dict[str, syntax.Expression] = {}
+        """The array whose elements each of those receives, if that is known. The parameters themselves have no type."""
         self._calls: list[syntax.Call] = []
         """The calls that enclose the current expression."""
         self._temporary = 0
@@ -347,7 +350,11 @@ class Compiler:
             return isinstance(value, Months) or not value % timedelta(days=1)
         if isinstance(node, syntax.Binary) and node.operator in "+-*":
             return self._is_in_days(node.left) and self._is_in_days(node.right)
-        return self.compile(node).type.name in _INTEGERS
+        operand = self.compile(node)
+        if (array := self._arrays.get(operand.source)) is not None:
+            type = self.compile(array).type
+            return type.name == "ARRAY" and (type.element or UNKNOWN).name in _INTEGERS
+        return operand.type.name in _INTEGERS
 
     def _fast(
         self,
@@ -608,6 +615,10 @@ class Compiler:
 
     def function(self, node: syntax.Lambda) -> CompiledExpression:
         names = {name.upper(): self.temporary() for name in node.names}
+        call = self._calls[-1] if self._calls else None
+        if call is not None and call.name in (FOR_EACH, "TRANSFORM", "FILTER"):
+            pairs = zip(names.values(), call.arguments, strict=False)
+            self._arrays |= {name: array for name, array in pairs if not isinstance(array, syntax.Lambda)}
         self._locals.append(names)
         body = self.compile(node.body)
         self._locals.pop()

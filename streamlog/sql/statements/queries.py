@@ -26,9 +26,11 @@ from streamlog.sql.persistent.edits.rebuilding import (
     restoring_on_error,
 )
 from streamlog.sql.persistent.edits.replacement import ON_CHANGE, split_decision
+from streamlog.sql.persistent.edits.stream_history import recreation_advice
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.upgrade.earlier_rules import explained
 from streamlog.sql.persistent.upgrade.steps import upgraded
+from streamlog.sql.persistent.workers.catch_up import describe_interruption
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters
@@ -56,6 +58,8 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
         chosen = [find_query(context, text, statement, statement.name)]
     notes: list[str] = []
     for entry in list(chosen):
+        if statement.what in ("RESUME", "ACCEPT") and entry.unfinished_query is not None:
+            raise error_at(text, statement.at, statement.width, describe_interruption(entry))
         if statement.what == "PAUSE":
             context.pause(entry)
         elif statement.what == "RESUME":
@@ -69,7 +73,7 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
         else:
             context.end(entry)
             entry.is_ksqldb = context.planner.is_ksqldb(entry)
-            entry.query = None
+            entry.query = entry.unfinished_query = None
             entry.parameters = []
             context.catalogue.put(entry.name, entry if entry.create else None)
     names = ", ".join(entry.name for entry in chosen) or "nothing: there are no queries"
@@ -129,6 +133,7 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         if statement.name is None:
             return False
         problem = f"query {entry.name} has no state, and the records that it has written cannot be replaced"
+        problem += "" if entry.into else f". {recreation_advice(context, entry)}"
     elif (obstacle := state.obstacle()) is not None and not (obstacle.topic and decision.allow_loss):
         problem = f"query {entry.name} was not rebuilt. {describe_loss(obstacle)}"
         problem += f". To rebuild it regardless, add WITH ({ALLOW_LOSS}=true)" if obstacle.topic else ""
@@ -143,7 +148,8 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
             if include_late:
                 state.prepare_backfill(decision.allow_loss)
             is_done = state.rebuild(decision.allow_loss, include_late)
-            entry = replace(entry, has_earlier_rows=False)
+            is_paused = entry.is_paused and entry.unfinished_query is None
+            entry = replace(entry, has_earlier_rows=False, is_paused=is_paused, unfinished_query=None)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])

@@ -141,6 +141,8 @@ class Publication:
     def write(self, manifest: Manifest, cutoffs: Mapping[str, Cutoff]) -> None:
         """Make the topics agree with the results. `cutoffs` has the windows of each store that are left alone."""
         program, cluster = self._program, self._program.cluster
+        if self.writers:
+            program.hooks.on_publish()
         shared = {
             node.detail for node in program.topology.nodes if node.kind == "to" and node not in self.sinks
         }

@@ -1,10 +1,13 @@
 """The functions that run an application step by step, follow its progress, and reset or rebuild it."""
 
 from streamlog.streams.conversion import Conversion, convert_state, is_converted
+from streamlog.streams.running.edit_lock import await_killed_rebuild, group_lock
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import opened, release_results, run, step
+from streamlog.streams.running.replay import REBUILD_SUFFIX
 from streamlog.streams.running.reset import (
     accept_finding,
+    finish_interrupted_swap,
     has_replayable_input,
     has_unread_input,
     process_unread_input,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.streams.running.replay import REBUILD_SUFFIX
@@ -17,13 +18,27 @@ if TYPE_CHECKING:
     from streamlog.streams.running.runnable import RunnableProgram
 
 ASSIGNMENT_SECONDS: Final = 0.01
+EXPIRY_CHECK_MS: Final = 50
 HOLD_MS_MAX: Final = 86_400_000
 
 
-def rebuild_lock(program: RunnableProgram, cluster: Cluster) -> AbstractContextManager[None]:
-    """Return the lock for computing an application's stores and outputs again."""
-    group = f"{program.name}{REBUILD_SUFFIX}-lock"
-    return group_lock(cluster, group, min(program.topology.inputs), program.options.session_timeout_ms)
+@contextmanager
+def rebuild_lock(program: RunnableProgram, cluster: Cluster) -> Iterator[None]:
+    """Hold the lock for computing an application's stores and outputs again."""
+    name, timeout_ms = program.name, program.options.session_timeout_ms
+    with group_lock(cluster, f"{name}{REBUILD_SUFFIX}-lock", min(program.topology.inputs), timeout_ms):
+        await_killed_rebuild(cluster, name, timeout_ms)
+        yield
+
+
+def await_killed_rebuild(cluster: Cluster, application: str, session_timeout_ms: int) -> None:
+    """Wait until a rebuild that was killed has left its group, which can be later than its lock expires."""
+    group, waiter = cluster.consumer_group(application + REBUILD_SUFFIX), runtime_of(cluster).waiter()
+    with suppress(AuthorizationError):
+        for _ in range(session_timeout_ms // EXPIRY_CHECK_MS):
+            if not group.members():
+                return
+            waiter.wait(EXPIRY_CHECK_MS)
 
 
 @contextmanager

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
+from unittest.mock import patch
 from uuid import UUID, uuid4
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
 from streamlog.connectors import Worker, resend, tables
 from streamlog.sql.exports import Export
 from streamlog.sql.persistent.catalogue.entries import Catalogue
+from streamlog.streams.deployment import publishing
 from tests.streams.remedies.applications import future_ms
 from tests.streams.remedies.shop import follows, hourly, quoted, totals
 from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned
@@ -78,6 +80,38 @@ def edit_in_the_dialect(shop):
     shop.sql(f"CREATE OR REPLACE TABLE totals WITH (semantics='ksqldb') {LARGE_SUMS}")
     rebuild(shop, shop.warning("ksqldb-dialect"))
     shop.check_table(totals(shop.remaining, 50))
+
+
+@follows("To include the earlier records", expires=True)
+def stream_edited_under_a_view(shop):
+    script = f"CREATE OR REPLACE STREAM copy AS {COPY} WHERE n >= %d; CREATE OR REPLACE TABLE totals "
+    script += SUMS.replace("sales", "copy")
+    start(shop, script % 50)
+    message = shop.error(shop.sql, script % 0)
+    assert ("It will lack" in message) == shop.expires
+    shop.sql(f"{quoted(message, 'DROP .* DELETE TOPIC')}; {script % 0}")
+    shop.check_table(totals(shop.remaining))
+
+
+@follows("TERMINATE {}")
+def stream_edited_before_an_insert(shop):
+    script = f"""CREATE OR REPLACE STREAM copy AS {COPY} WHERE n >= %d;
+        CREATE STREAM IF NOT EXISTS merged (id STRING KEY, n INT) WITH (partitions=2);
+        INSERT INTO IF NOT EXISTS merged SELECT * FROM copy;
+        CREATE OR REPLACE TABLE totals {SUMS.replace("sales", "merged")}"""
+    start(shop, script % 50)
+    shop.sql(quoted(shop.error(shop.sql, script % 0), "DROP .* DELETE TOPIC"))
+    shop.sql(f"{quoted(shop.error(shop.sql, script % 0), DROP)}; {script % 0}")
+    shop.check_table(totals(shop.sales))
+
+
+@follows("its edit or rebuild was interrupted", expires=True)
+def rebuild_interrupted(shop):
+    start(shop)
+    with patch.object(publishing, "send_records", side_effect=KeyboardInterrupt), suppress(KeyboardInterrupt):
+        shop.sql(f"CREATE OR REPLACE TABLE totals WITH (allow_loss=true) {LARGE_SUMS}")
+    shop.sql(quoted(shop.error(shop.sql, "SELECT * FROM totals"), r"REBUILD \w+"))
+    shop.check_table(totals(shop.remaining))
 
 
 @follows("come from its query", "is filled by a query")

@@ -8,7 +8,7 @@ Keys that start with `status:` hold the status of a query instead (see `status`)
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
@@ -99,6 +99,10 @@ class CatalogueEntry(msgspec.Struct):
     """The type that the query gives to each column, in uppercase, that an earlier version declared with another."""
     later_fields: LaterFields | None = None
     """The fields that the query's `*` passes on in addition to its columns."""
+    unfinished_query: str | None = None
+    """While the table's rows are being replaced, the query of the new ones. The entry is paused meanwhile."""
+    edited_columns: list[str] = []
+    """The columns of a stream, in uppercase, in which its earlier records lack an edit; see `edits.stream_history`."""
 
     @property
     def is_outdated(self) -> bool:
@@ -221,6 +225,10 @@ class Catalogue:
 
     def revision(self, name: str) -> int:
         return self.log.read().offsets.get(name.upper(), -1)
+
+    def has_revisions(self, revisions: Mapping[str, int]) -> bool:
+        """Return whether some entries, given by their uppercase names, are unchanged."""
+        return revisions.items() <= self.log.read().offsets.items()
 
     @contextmanager
     def editing(self) -> Iterator[None]:

@@ -20,6 +20,7 @@ from streamlog.sql.persistent.catalogue.status import (
 from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
+from streamlog.sql.persistent.workers.query_group import SESSION_MS
 from streamlog.sql.persistent.workers.worker import QueryHooks
 from streamlog.streams.for_sql.deployment import (
     ACCEPT,
@@ -38,11 +39,12 @@ from streamlog.streams.for_sql.programs import upstream_of
 from streamlog.streams.for_sql.running import (
     Engine,
     accept_finding,
+    await_killed_rebuild,
+    finish_interrupted_swap,
     has_replayable_input,
     has_unread_input,
     process_unread_input,
     rebuild,
-    reset,
     run,
 )
 
@@ -56,6 +58,20 @@ ALLOW_LOSS: Final = "allow_loss"
 INCLUDE_LATE: Final = "include_late"
 
 
+class _EditHooks(QueryHooks):
+    """The hooks of a query while a statement changes its state."""
+
+    def __init__(self, context: Context, entry: CatalogueEntry) -> None:
+        super().__init__(context, entry.name)
+        self._catalogue, self._query = context.catalogue, entry.query
+
+    def on_publish(self) -> None:
+        """Record that a table's rows are being replaced, until the statement stores its final entry."""
+        entry = self._catalogue.find(self.name)
+        if entry is not None and entry.is_paused and self.table_output is not None:
+            self._catalogue.put(self.name, replace(entry, unfinished_query=self._query))
+
+
 class StoredState:
     """The state that the cluster holds for a query, as one version of that query sees it."""
 
@@ -63,7 +79,7 @@ class StoredState:
         self._context = context
         self._entry = entry
         self._cluster = context.cluster
-        hooks = QueryHooks(context, entry.name)
+        hooks = _EditHooks(context, entry)
         self.program = context.planner.application(entry, hooks).program
         self._problems = HEALTHY
         self._faults = hooks.faults = QueryFaults(
@@ -114,8 +130,7 @@ class StoredState:
 
     def rebuild(self, allows_loss: bool, include_late: bool | None = None) -> bool:
         """Compute all stores again, and correct the query's table. Return False if there was nothing to compute."""
-        if (swap := self.deployment().facts.recorded.swap) is not None:
-            reset(self.program, min(swap.sources))
+        finish_interrupted_swap(self.program)
         accepted: set[str | None] = set()
         while allows_loss and (obstacle := self.obstacle()) and obstacle.topic not in (None, *accepted):
             accepted.add(obstacle.topic)
@@ -193,13 +208,25 @@ class StoredState:
 
 @contextmanager
 def restoring_on_error(context: Context, entry: CatalogueEntry) -> Iterator[None]:
-    """Wait until a paused query has left its group. If the block fails, store `entry` again."""
+    """Wait until a paused query has left its group. If the block fails before it replaces rows, store `entry` again."""
     try:
         context.group(entry).wait_until_released()
+        await_killed_rebuild(context.cluster, entry.name, SESSION_MS)
         yield
     except BaseException:
-        context.catalogue.put(entry.name, entry)
+        if (context.catalogue.find(entry.name) or entry).unfinished_query is None:
+            context.catalogue.put(entry.name, entry)
         raise
+
+
+def describe_deleted_input(context: Context, topics: list[str]) -> str:
+    """Return a sentence, with the period before it, for each topic whose first records a new query would lack."""
+    cluster = context.cluster
+    return "".join(
+        f". It will lack the up to {count:,} records that have been deleted from {topic}"
+        for topic in sorted(set(cluster.topics).intersection(topics))
+        if (count := sum(part.log_start_offset for part in cluster.topic(topic)))
+    )
 
 
 def describe_loss(obstacle: Obstacle) -> str:

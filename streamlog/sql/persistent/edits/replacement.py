@@ -21,6 +21,7 @@ from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     StoredState,
+    describe_deleted_input,
     describe_loss,
     restoring_on_error,
 )
@@ -30,6 +31,12 @@ from streamlog.sql.persistent.edits.results import (
     rename_fields,
     renamed_columns,
     row_clauses,
+)
+from streamlog.sql.persistent.edits.stream_history import (
+    ALL_COLUMNS,
+    describe_gap,
+    has_history,
+    may_have_values,
 )
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import query_of
@@ -78,15 +85,6 @@ def split_decision(text: str, node: syntax.Node, options: syntax.Options) -> tup
     return Decision(on_change, allow_loss), others
 
 
-def deleted_input(context: Context, topics: list[str]) -> dict[str, int]:
-    """Return the number of offsets that have been deleted from the start of each topic, omitting zeros."""
-    existing = set(context.cluster.topics).intersection(topics)
-    counts = {
-        topic: sum(part.log_start_offset for part in context.cluster.topic(topic)) for topic in existing
-    }
-    return {topic: count for topic, count in sorted(counts.items()) if count}
-
-
 class Replacement:
     """One validated replacement. Creating it changes nothing.
 
@@ -125,7 +123,7 @@ class Replacement:
         """The columns to rename in the table's topic, by their new names."""
         self.changes_rows = self.is_edited
         conflicts = [*self._column_conflicts(), *self._state_conflicts(), *self._compare_results()]
-        conflicts = self._semantics_conflicts() + conflicts
+        conflicts = self._semantics_conflicts() + self._unfinished_conflicts() + conflicts
         self._is_implied = self._decision.on_change is None
         if self._is_implied:
             self._decision = self._decision._replace(on_change=self._implied_decision(conflicts))
@@ -134,6 +132,37 @@ class Replacement:
         self.keeps_earlier_rows = after.declared.kind == "TABLE" and is_outdated and not self.rebuilds
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
+        is_accepted = self._decision.on_change == ACCEPT or bool(
+            conflicts
+        )  # A conflict has needed a decision.
+        if after.declared.kind == "STREAM" and not is_accepted and not context.planner.is_ksqldb(after):
+            after.edited_columns = sorted({*before.edited_columns, *self._edited_columns()})
+        if self.is_edited and decision.on_change != ACCEPT and (gap := describe_gap(context, after)):
+            self._fail(gap)
+
+    def _edited_columns(self) -> list[str]:
+        """Return the columns in which the earlier records of a stream differ from those of its new query."""
+        context, before, after = self._context, self._before, self._after
+        if not self.changes_rows or not has_history(context, before):
+            return []
+        queries = query_of(before), query_of(after)
+        if row_clauses(queries[0]) != row_clauses(queries[1]) or repr(before.parameters) != repr(
+            after.parameters
+        ):
+            return [ALL_COLUMNS]
+        old, new = (
+            column_definitions(query, plan.columns)
+            for query, plan in zip(queries, self._queries, strict=True)
+        )
+        old = {name.upper(): definition for name, definition in old.items()}
+        # The earlier records already have the fields that `*` has passed on.
+        is_passed_on = before.later_fields is not None and after.later_fields is not None
+        return [
+            name.upper()
+            for name, definition in new.items()
+            if old.get(name.upper()) != definition
+            and (name.upper() in old or (not is_passed_on and may_have_values(context, after, name)))
+        ]
 
     def _implied_decision(self, conflicts: list[Finding]) -> str | None:
         """Return the value of `on_change` for a statement that lacks it."""
@@ -184,6 +213,7 @@ class Replacement:
             if self.rebuilds:
                 return self._new.rebuild(self._decision.allow_loss)
             if self._old_names:
+                program.hooks.on_publish()
                 rename_fields(self._context.cluster, self._before.declared.topic, self._old_names)
             if self._reloaded:
                 rebuild(self._new.program, self._reloaded, is_alone=True)
@@ -209,9 +239,7 @@ class Replacement:
         if not before.query:  # its records may be original data, not the results of a terminated query
             drop += f", which deletes all records of the topic {before.declared.topic},"
         message += f". Run {drop} and create it again, or give the new query another name"
-        for topic, count in deleted_input(self._context, inputs).items():
-            message += f". It will lack the up to {count:,} records that have been deleted from {topic}"
-        self._fail(message)
+        self._fail(message + describe_deleted_input(self._context, inputs))
 
     def _check_target(self) -> None:
         name = self._statement.name
@@ -245,6 +273,16 @@ class Replacement:
         self.is_edited = self.changes_rows = True
         self._decision = self._decision._replace(on_change=self._decision.on_change or REBUILD)
         return [Finding(Kind.CHANGED, "", "its rows were computed with other semantics", (REBUILD,))]
+
+    def _unfinished_conflicts(self) -> list[Finding]:
+        """Return a conflict if an interrupted statement has left rows of two versions. A rename can be repeated."""
+        unfinished = self._before.unfinished_query
+        if unfinished is None or (
+            unfinished == self._after.query and self._old_names and not self.changes_rows
+        ):
+            return []
+        self._decision = self._decision._replace(on_change=REBUILD)
+        return [Finding(Kind.UNFINISHED, "", "its last edit or rebuild was interrupted", (REBUILD,))]
 
     def _column_conflicts(self) -> list[Finding]:
         """Reject changes to the columns that readers cannot follow, and return those that need a rebuild."""

@@ -19,10 +19,11 @@ from msgspec.structs import replace
 
 from streamlog.client.rows import ResultWarning
 from streamlog.client.services.internals import runtime_of
-from streamlog.errors import AuthorizationError, StreamlogTimeoutError, UnknownTopicOrPartitionError
+from streamlog.errors import AuthorizationError, SqlError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
-from streamlog.sql.execution import warn
+from streamlog.sql.execution import seen_revisions, warn
 from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.common.lookups import combines_rows
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import (
@@ -33,7 +34,7 @@ from streamlog.sql.persistent.planner import (
     parsed_query,
     query_of,
 )
-from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
+from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, edit_group, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.streams.for_sql.running import Committed, Writers
 
@@ -84,6 +85,14 @@ def _skips_updates(entry: CatalogueEntry) -> bool:
     return not is_simple(entry) or bool(query.order_by) or not is_flat(query)
 
 
+def describe_interruption(entry: CatalogueEntry) -> str:
+    """Return the error message for a table that has rows of two versions."""
+    return (
+        f"the table {entry.name} is incomplete, because its edit or rebuild was interrupted. Repeat the old or the new "
+        f"CREATE OR REPLACE, or run REBUILD {entry.name}"
+    )
+
+
 class CatchUp:
     """Brings queries up to date, and remembers how far they were to make the next check cheap."""
 
@@ -114,8 +123,13 @@ class CatchUp:
             StreamlogError: A query failed, also after a restart.
         """
         done: set[str] = set()
+        seen = seen_revisions.get()
         for entry in entries:
-            if entry.is_paused:
+            if seen is not None and (key := entry.name.upper()) in (
+                offsets := self.catalogue.log.latest.offsets
+            ):
+                seen.setdefault(key, offsets[key])
+            if entry.is_paused and not self.await_edit(entry.name):
                 self._check_paused(entry)
                 continue
             chain = self._check_chain(entry, done)
@@ -128,6 +142,21 @@ class CatchUp:
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
                 warn(self.workers.status_of(entry.name).warnings(entry))
+
+    def await_edit(self, name: str) -> bool:
+        """Wait while the rows of a table are being replaced, and return whether they were.
+
+        Raises:
+            SqlError: The statement that replaced them was interrupted.
+        """
+        has_editor, has_waited, waits = True, False, polling(self.cluster)
+        while (entry := self.catalogue.find(name)) is not None and entry.unfinished_query is not None:
+            if not has_editor:
+                raise SqlError(describe_interruption(entry))
+            next(waits)
+            has_editor = bool(QueryGroup(self.cluster, edit_group(entry.name), [TOPIC], "").runners())
+            has_waited = True
+        return has_waited
 
     def _check_paused(self, entry: CatalogueEntry) -> None:
         """Warn if a paused query has unprocessed input."""
@@ -227,7 +256,7 @@ class CatchUp:
         self._confirmed.pop(name, None)
         entry, revision = self.catalogue.versioned(name)
         if entry is None or not is_runnable(entry):
-            return True
+            return not self.await_edit(name)
         group = self._group(entry) if known is None else known.group
         ends = group.input_ends()
         with ExitStack() as resources:

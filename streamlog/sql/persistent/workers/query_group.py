@@ -16,7 +16,7 @@ from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.for_sql.running import claimant, high_watermarks
+from streamlog.streams.for_sql.running import REBUILD_SUFFIX, claimant, high_watermarks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 PAUSE_MS_MAX: Final = 100
 PROBE_SECONDS: Final = 0.005
 PROBE_MS_MAX: Final = 5_000
+SESSION_MS: Final = 10_000
+"""The time after which a process that was killed during a statement no longer blocks other statements."""
 START_MS_MAX: Final = 10_000
 STOP_MS_MAX: Final = 60_000
 """Several times the session timeout, after which a process that was killed leaves the group."""
@@ -40,6 +42,11 @@ def polling(cluster: Cluster) -> Iterator[int]:
         pause_ms = min(1 + waited_ms // 4, PAUSE_MS_MAX)
         waiter.wait(pause_ms)
         waited_ms += pause_ms
+
+
+def edit_group(name: str) -> str:
+    """Return the group whose members execute, or wait to execute, a statement that changes a query."""
+    return f"{name}-__edit-lock"
 
 
 def is_claimed(name: str, cluster: Cluster) -> bool:
@@ -66,7 +73,8 @@ class QueryGroup:
         ]
 
     def is_repartitioned(self, topic: str) -> bool:
-        return topic.startswith(f"{self.name}-") and topic.endswith("-repartition")
+        is_own = topic.startswith(f"{self.name}-") and not topic.startswith(self.name + REBUILD_SUFFIX)
+        return is_own and topic.endswith("-repartition")
 
     def offsets(self) -> dict[TopicPartition, int]:
         return self.cluster.consumer_group(self.name).offsets()
