@@ -15,6 +15,8 @@ VERSION_FIELD: Final = "streamlog.version"
 VERSION: Final = 1
 SHARES_FIELD: Final = "streamlog.shares"
 """Whether a file source exchanges logs with the topic's others, because `connect` has generated its name."""
+LOCAL_TIMES_FIELD: Final = "streamlog.local-times"
+"""Present if a file source stores no time zone with its lines, because its earlier lines have none."""
 
 
 def is_log(field: str, value: object) -> bool:
@@ -40,7 +42,8 @@ def upgraded_files(
             log["types"] = ["string"] * len(log["layout"][1])
     generated = "-to-" + re.escape(re.sub("-+", "-", topic).strip("-")) + "(-[0-9a-f]{8})?$"
     shares = bool(position and re.search(generated, connector))
-    return {SHARES_FIELD: shares, **position, **logs, VERSION_FIELD: VERSION}
+    local = {LOCAL_TIMES_FIELD: True} if logs else {}
+    return {SHARES_FIELD: shares, **position, **logs, **local, VERSION_FIELD: VERSION}
 
 
 def has_written_page(

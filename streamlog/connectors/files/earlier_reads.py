@@ -22,7 +22,7 @@ from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
 from streamlog.connectors.files.source_options import FileOptions
-from streamlog.connectors.old_positions import SHARES_FIELD, is_log, upgraded_files
+from streamlog.connectors.old_positions import LOCAL_TIMES_FIELD, SHARES_FIELD, is_log, upgraded_files
 from streamlog.connectors.running.positions import Position, stored_positions
 from streamlog.connectors.running.standby import runner_of
 from streamlog.errors import ConnectorError, StreamlogError
@@ -100,7 +100,7 @@ class EarlierReads:
         names = {log.name for log in logs.values()}
         numbers = {log.inode or log.lineage: number for number, log in logs.items()}
         last = max(map(int, logs), default=0)
-        for other, log, may_adopt in self._other_logs(files, here, has_moved or not logs, shares):
+        for other, of_other, log, may_adopt in self._other_logs(files, here, has_moved or not logs, shares):
             own = numbers.get(log.inode or log.lineage)
             if not may_adopt:
                 if own is None and files.hold(log):
@@ -112,13 +112,15 @@ class EarlierReads:
                 last += 1
                 own = numbers[log.inode or log.lineage] = str(last)
                 logs[own] = changed[own] = log
+                if LOCAL_TIMES_FIELD in of_other:
+                    position = {**position, LOCAL_TIMES_FIELD: True}
         stored = {number: log.stored() for number, log in changed.items()}
         return {**position, **stored, ORIGIN_FIELD: msgspec.to_builtins(here), SHARES_FIELD: shares}
 
     def _other_logs(
         self, files: _Files, here: Origin, is_first: bool, shares: bool
-    ) -> Iterator[tuple[str, Log, bool]]:
-        """Yield other connectors' logs of the listed files, each with the connector and whether to adopt it."""
+    ) -> Iterator[tuple[str, Position, Log, bool]]:
+        """Yield each other connector and its position, with each log of the listed files and whether to adopt it."""
         self.logs_of_others = []
         for (name, topic), position in file_positions(self._cluster).items():
             origin = _origin_of(position, here)
@@ -132,7 +134,7 @@ class EarlierReads:
             may_adopt = shares or position.get(SHARES_FIELD, False)
             if is_first and may_adopt:
                 self._check_parsing(origin, here, logs)
-            yield from ((name, log, may_adopt) for log in logs if log.last_mark.position)
+            yield from ((name, position, log, may_adopt) for log in logs if log.last_mark.position)
 
     def _origin(self, parsing: str) -> Origin:
         directory = backend_of(self._cluster).directory

@@ -208,6 +208,9 @@ class FileSink(Sink):
             return {}
         return dict.fromkeys(map(str.lower, _header(self._format, self._output.path)), "")
 
+    def is_taken_over(self, topic: str) -> bool:
+        return self._output.is_taken_over()
+
     def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
         header = self.column_kinds(example)
         return [column.name for column in table.added if not header or column.name.lower() in header]

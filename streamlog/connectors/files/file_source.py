@@ -63,7 +63,7 @@ from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.files.source_options import FileOptions
-from streamlog.connectors.old_positions import upgraded_files
+from streamlog.connectors.old_positions import LOCAL_TIMES_FIELD, upgraded_files
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.row_descriptions import described_files
 from streamlog.connectors.running.source import Batch, Source
@@ -555,7 +555,7 @@ class FileSource(Source):
         is_data = options.holds_data(path) and not (options.line_time or options.csv.date_order)
         if options.holds_table(path) or is_data:
             return ()
-        zone = local_zone(self._clock.wall_ms())
+        zone = None if LOCAL_TIMES_FIELD in self._logs.position else local_zone(self._clock.wall_ms())
         topic = self.destination.topic if self.destination else ""
         stated = {
             ZONE_HEADER: None if zone is None or may_be_container_log(head_of(file)) else f"{zone} {topic}",

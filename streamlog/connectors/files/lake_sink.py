@@ -169,6 +169,9 @@ class LakeSink(Sink):
             name.lower(): _KINDS.get(kind, "") for name, kind in self._columns.get(record.topic, {}).items()
         }
 
+    def is_taken_over(self, topic: str) -> bool:
+        return topic in self._layouts and not self._layouts[topic].keys
+
     def _written_records(self, topic: str, stored: list[LakePosition]) -> Iterator[Record]:
         for records in self._written(positions={progress.place: progress.offset for progress in stored}):
             yield from (record for record in records or () if record.topic == topic)

@@ -89,6 +89,15 @@ class OutputFile:
         self.plain_format = commit.plain_format if commit and os.path.getsize(self.path) else ""
         return {} if commit is None else commit.positions
 
+    def is_taken_over(self) -> bool:
+        """Return whether an earlier release or another program has started the file."""
+        commit = self._read_commit()
+        return (
+            not (commit and commit.layout.keys)
+            and os.path.exists(self.path)
+            and os.path.getsize(self.path) > 0
+        )
+
     @contextmanager
     def locked(self) -> Iterator[BinaryIO]:
         """Open or create the file, and exclude other sinks that write to it."""

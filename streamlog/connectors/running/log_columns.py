@@ -67,7 +67,7 @@ class LogColumns:
                 del self._topics[topic]
             # The columns that a user's transform fills say nothing about its input.
             target = self._sink.column_kinds(batch[0]) if self._then is None else {}
-            self._rows_of(topic).start_batch(batch, target)
+            self._rows_of(topic).start_batch(batch, target, self._sink.is_taken_over(topic))
 
     def __call__(self, record: Record) -> Record | None:
         if record.value is not None:
@@ -131,6 +131,8 @@ class _TopicRows:
         self._names = columns_of(self._format) if self._format else []
         self._layouts = TopicLayouts(self._read, self._format)
         self._target: Mapping[str, str] = {}
+        self._keeps_fields = False
+        """Whether the fields of JSON lines stay as written, because the earlier rows of a text file have them so."""
         self._kinds: dict[str, str] = {}
         """The kinds to which the values of log columns are converted."""
         self._batch: dict[tuple[int, int], tuple[_Run, int]] = {}
@@ -141,12 +143,13 @@ class _TopicRows:
         """Return whether the sample was incomplete, and the topic has grown since."""
         return self._sampled < SAMPLE_LINES and self._parsed + len(batch) > self._sampled
 
-    def start_batch(self, batch: list[Record], target: Mapping[str, str]) -> None:
+    def start_batch(self, batch: list[Record], target: Mapping[str, str], is_taken_over: bool) -> None:
         """Parse the lines of a batch. The columns of the target override the sample, whose records can expire."""
         if self._has_columns and not (target or self._parsed):
             self._names = list(dict.fromkeys((*self._names, *self._columns_of_all_layouts())))
         self._parsed += len(batch)
         self._target = target
+        self._keeps_fields = is_taken_over and not self._is_typed
         if self._is_typed:
             known = {name: KINDS[name] for name in self._names} | {
                 name: target[name] for name in KINDS.keys() & target
@@ -214,7 +217,10 @@ class _TopicRows:
         }
         for field, raw in (fields or {}).items():
             name = field.lower()
-            if name in MAIN_COLUMNS and self._kinds.get(name, KINDS[name]) == KINDS[name]:
+            if self._keeps_fields:
+                row.pop(name, None)
+                row[field] = raw
+            elif name in MAIN_COLUMNS and self._kinds.get(name, KINDS[name]) == KINDS[name]:
                 row[name] = columns.get(name)
             elif name in self._kinds or name in row:
                 row[name] = _decoded(raw)

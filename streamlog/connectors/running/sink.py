@@ -122,6 +122,10 @@ class Sink:
         """
         return {}
 
+    def is_taken_over(self, topic: str) -> bool:
+        """Return whether an earlier release or another program has started the files of a topic."""
+        return False
+
     def expect_defaults(self, example: Record, table: SourceTable) -> Collection[str]:
         """Note the values that earlier rows have in the added columns of a source table.
 

@@ -192,9 +192,19 @@ class TableExport:
         return changes
 
     def _marked(self, record: Record, operation: str) -> Record:
-        """Add the field `_op`. In a text format, a deletion also gets the fields of its key."""
+        """Add the field `_op`. In a text format, a deletion also gets the fields of its key.
+
+        A record that is no JSON object keeps filling the columns that the target has for its headers, such as `__op`.
+        """
         content = record.key if record.value is None and self._sink.reads == "json" else record.value
         fields: dict[str, object] = {}
+        if self._sink.reads == "columns" and record.headers and not (content or b"").startswith(b"{"):
+            columns = self._sink.column_kinds(record).keys() - {OPERATION}
+            fields = {
+                name: header.decode("utf-8", "backslashreplace")
+                for name, header in record.headers
+                if header is not None and name.lower() in columns
+            }
         if record.value is not None:
             fields["value"] = record.value.decode("utf-8", "backslashreplace")
         with suppress(msgspec.DecodeError, UnicodeDecodeError):
