@@ -56,6 +56,7 @@ COMPARED_VALUES: Final = "compared values"
 """The kind of a declared UUID, duration or decimal that the query may compare."""
 LOST_ZONES: Final = "times were written without their zones"
 """The only effect that does not change the results for the rows that a query has stored."""
+LAST_WITHOUT_ZONES: Final = 9
 
 _EARLIER_RULES: Final = (
     _Rule(
@@ -91,7 +92,7 @@ _EARLIER_RULES: Final = (
         lambda usage: usage.has("DECIMAL") and usage.contains(syntax.Parameter),
     ),
     _Rule(8, "a string was compared with a date or timestamp as text", lambda usage: usage.has(TIME_STRING)),
-    _Rule(9, LOST_ZONES, lambda usage: usage.has("TIME", "TIMESTAMP")),
+    _Rule(LAST_WITHOUT_ZONES, LOST_ZONES, lambda usage: usage.has("TIME", "TIMESTAMP")),
     _Rule(9, "ROUND took a DOUBLE just below a half as it was", lambda usage: usage.calls("ROUND")),
     _Rule(
         9,

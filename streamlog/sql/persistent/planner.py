@@ -141,6 +141,10 @@ class Planner:
         """Resolve a source of a stored query, with the columns that the query knows."""
         return self._resolve(entry.query or "", source, _Use(before=entry, is_new=False))[1]
 
+    def traits(self, stored: CatalogueEntry | None = None) -> StatementTraits:
+        """Return the traits for a new statement, or for a stored query."""
+        return StatementTraits(self._catalogue, self.stored_source, stored)
+
     def with_current_classes(self, entry: CatalogueEntry) -> CatalogueEntry:
         """Give a stored query the current description of each source's class, if it has the same columns.
 
@@ -446,7 +450,7 @@ class Planner:
         sources = [side.source for side in sides]
         query = _with_integer_division(query) if options.is_earlier else query
         self._prepare(text, query, sources, before)
-        traits = StatementTraits(self._catalogue, None if use.is_new else before)
+        traits = self.traits(None if use.is_new else before)
         if before is not None and before.query and _repeats(written, query_of(before)):
             traits.keep_order_of(before)
         query = traits.rewritten(

@@ -22,7 +22,6 @@ from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.prepared_lookups import PreparedLookup
@@ -119,7 +118,7 @@ class PreparedQueries:
         end = context.catalogue.end
         columns = ExpressionEvaluator(text, table.columns, parameters, source.alias or name)
         topic = table.topic
-        traits = StatementTraits(context.catalogue)
+        traits = context.planner.traits()
         query = traits.rewritten(query, lambda _: topic, parameters, is_pull=True)
         query = with_dotted_fields(query, [columns.scope()])
         table = table.narrowed(query.where, parameters)

@@ -44,7 +44,6 @@ from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.functions.zone_marks import is_marking, marking_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.common.volatility import is_clock
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
@@ -232,7 +231,7 @@ class Statement:
     # -- planning --------------------------------------------------------------------------------------------
 
     def _planned_statement(self) -> PullQuery:
-        traits = StatementTraits(self._context.catalogue)
+        traits = self._context.planner.traits()
         query = traits.rewritten(self._query, self._topic, self._parameters, is_pull=True)
         self._traits = traits.result
         with marking_zones(self._traits.has_times):  # Planning evaluates the subqueries in expressions.

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from streamlog.client.declarations.descriptions import description_of
+from streamlog.errors import StreamlogError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.declared.rewriting import with_declared_values
 from streamlog.sql.declared.traits import PLAIN, Traits, described_traits, output_traits, with_inferred_traits
+from streamlog.sql.parsing.parser import parse
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+from streamlog.sql.semantics import LAST_WITHOUT_ZONES, LOST_ZONES
 from streamlog.sql.typedefs import Parameters
 
 _TRAITS: Final = " traits"
@@ -29,9 +34,15 @@ class StatementTraits:
         result: The traits of the result rows, once the statement has been `rewritten`.
     """
 
-    def __init__(self, catalogue: Catalogue, stored: CatalogueEntry | None = None) -> None:
-        """`stored` is the entry of the statement, if that comes from the catalogue."""
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        stored_source: Callable[[CatalogueEntry, syntax.TableReference], TopicSource],
+        stored: CatalogueEntry | None,
+    ) -> None:
+        """`stored` is the entry of the statement, if that comes from the catalogue. See `Planner.traits`."""
         self._catalogue = catalogue
+        self._stored_source = stored_source
         self._stored = stored
         self.found: dict[str, str] = {}
         self.result = PLAIN
@@ -104,6 +115,16 @@ class StatementTraits:
                 and (traits := described_traits(topic, description))
             ):
                 return traits
+        # The entry of an earlier release has no traits for times. If only some rows have zones, none shows one.
+        has_zones = entry.semantics_version > LAST_WITHOUT_ZONES and LOST_ZONES not in entry.earlier_rules
+        if entry.query and entry.options.is_earlier and has_zones:
+            with suppress(StreamlogError):  # A source may have been deleted, or be closed to this user.
+                (query,) = parse(entry.query)
+                assert isinstance(query, syntax.Query)
+                derived = StatementTraits(self._catalogue, self._stored_source, None)
+                derived.keep_order_of(entry)
+                derived.rewritten(query, partial(self._stored_source, entry), entry.parameters)
+                return derived.result
         return result_traits(entry.found)
 
 

@@ -13,7 +13,6 @@ from streamlog.sql.columns.time_strings import is_time_string
 from streamlog.sql.declared.traits import UUID, Traits
 from streamlog.sql.functions.types import SYNONYMS
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.semantics import COMPARED_VALUES, SIMILAR_NAMES, TIME_STRING, Usage, earlier_rules
 
@@ -78,7 +77,7 @@ def _column_kinds(context: Context, entry: CatalogueEntry, parts: list[syntax.No
     are_renamed = len(queries) > 1 or any(query.order_by or query.having for query in queries)
     for node in sources_of(query_of(entry)):
         source = context.planner.stored_source(entry, node)
-        traits = StatementTraits(context.catalogue, entry).of_source(node.name, source)
+        traits = context.planner.traits(entry).of_source(node.name, source)
         used = [
             name for name in source.columns if name.upper() in names or (has_star and name in source.shown)
         ]

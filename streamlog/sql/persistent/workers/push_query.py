@@ -39,7 +39,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits, result_traits
+from streamlog.sql.persistent.catalogue.stored_traits import result_traits
 from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
@@ -184,7 +184,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         follows = partial(_computed_rows, context, persistent)
     else:
         source, is_table = context.planner.table(text, query.source)
-        traits = StatementTraits(context.catalogue)
+        traits = context.planner.traits()
         rewritten = traits.rewritten(query, lambda _: source, parameters)
         columns, plain = with_rare_fields(
             text,
