@@ -15,10 +15,11 @@ FOLDER = Path(__file__).parent
 ARCHIVES = [path for program in PROGRAMS for path in sorted(FOLDER.glob(f"*/behavior/{program}.zip"))]
 
 UP_TO_0_4_0 = {"1fc93dee", "2b51ac24", "6f77554a", "9121895d", "ade8dc3c", "f7d9e60a"}
-# A query of these releases keeps the types of its columns.
+# Their queries have no zones in their keys.
+TIME_KEYS = ("by_time rows", "kinds rows")
 KEPT_TYPES = {r", tzinfo=datetime\.timezone\.utc": ""}
-# These also stored UUIDs and durations as strings.
-WITH_STRINGS = {"1fc93dee", "6f77554a", "f7d9e60a"}
+# This one wrote no zones at all, so its queries keep the types of all their columns.
+WITHOUT_ZONES = "f7d9e60a"
 KEPT_STRINGS = {
     r"text_for_uuid=UUID\(('.*?')\)": lambda match: f"text_for_uuid={match[1].upper()}",
     r"UUID\(('.*?')\)": r"\1",
@@ -53,9 +54,10 @@ FILES = ("csv", "jsonl", "parquet")
 
 def as_continued(release, program, results):
     """Change the results of a new program into those of one that a release up to 0.4.0 has started."""
-    results, types = dict(results), KEPT_TYPES | (KEPT_STRINGS if release in WITH_STRINGS else {})
+    results, types = dict(results), KEPT_TYPES | (KEPT_STRINGS if release == WITHOUT_ZONES else {})
     for name, lines in results.items():
-        if program in ("sql-aggregates", "sql-joins") or name == "copied":
+        is_of_query = program in ("sql-aggregates", "sql-joins") or name == "copied"
+        if is_of_query and (release == WITHOUT_ZONES or name in TIME_KEYS):
             for pattern, replacement in types.items():
                 lines = [re.sub(pattern, replacement, line) for line in lines]
         if name.endswith(" jsonl"):  # Only a new export has the keys.

@@ -34,6 +34,7 @@ from tests.promises.positions import start_positions
 from tests.promises.queries import start_queries
 from tests.promises.query_rules import start_query_rules
 from tests.promises.semantics import start_semantics
+from tests.promises.services import start_services
 from tests.promises.sinks import start_sinks
 from tests.promises.stores import WITHOUT_DISTINCT, start_stores
 from tests.promises.table_readers import start_table_readers
@@ -80,6 +81,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
         "query-rules": start_query_rules,
         "semantics": start_semantics,
+        "services": start_services,
         "sinks": start_sinks,
         "stores": partial(start_stores, release not in WITHOUT_DISTINCT),
         "table-readers": start_table_readers,

@@ -23,20 +23,24 @@ KEEP_VARIABLE: Final = "STREAMLOG_KEEP_EXPIRED_ROWS"
 """The environment variable that lists the tables whose expired rows the user wants to keep."""
 
 
+def row_retention_ms(cluster: ClusterClients, topic: str) -> int | None:
+    """Return the time after which the rows of a declared table expire, or None for any other topic."""
+    with suppress(AuthorizationError, UnknownTopicOrPartitionError):
+        if (row_ms := RetentionLimits(cluster, topic).current().row_ms) is not None:
+            description = merged(descriptions_of(cluster, topic))
+            return row_ms if description.is_declared and description.kind == TABLE else None
+    return None
+
+
 def check_rows_can_expire(cluster: ClusterClients, topic: str, reader: str) -> None:
     """Raise UnsupportedOperationError if the program `reader`, which keeps a topic's rows, would miss their expiry."""
     if not is_remote(cluster) or topic in os.environ.get(KEEP_VARIABLE, "").replace(",", " ").split():
         return
-    with suppress(AuthorizationError, UnknownTopicOrPartitionError):
-        row_ms = RetentionLimits(cluster, topic).current().row_ms
-        if row_ms is None:
-            return
-        description = merged(descriptions_of(cluster, topic))
-        if description.is_declared and description.kind == TABLE:
-            raise UnsupportedOperationError(
-                f"{reader} would keep the rows of table {topic!r} after they expire ({format_duration(row_ms)}), "
-                "because Apache Kafka writes no tombstone for them; read the table with get(), items() or a "
-                f"SELECT, or keep the expired rows on purpose with the environment variable {KEEP_VARIABLE}={topic}",
-                topic=topic,
-                is_mistake=True,
-            )
+    if (row_ms := row_retention_ms(cluster, topic)) is not None:
+        raise UnsupportedOperationError(
+            f"{reader} would keep the rows of table {topic!r} after they expire ({format_duration(row_ms)}), "
+            "because Apache Kafka writes no tombstone for them; read the table with get(), items() or a "
+            f"SELECT, or keep the expired rows on purpose with the environment variable {KEEP_VARIABLE}={topic}",
+            topic=topic,
+            is_mistake=True,
+        )

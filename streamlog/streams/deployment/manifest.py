@@ -5,7 +5,8 @@
     swap:        present while rebuilt changelogs replace the old ones (`Swap`)
     grown:ID     present if the input topic with this ID is known to have gained partitions
     evicted:NAME present if this store has evicted windows; by partition, the last start that a shorter retention evicted,
-                 and under -1 the last one that was evicted because its input was deleted
+                 and under -1 the last one that was evicted because its input was deleted. For a stream join, the last
+                 timestamp in each partition that was retained only for the join window
     scanned:NAME:PARTITION  the time at which a large input was last searched for the records of this store's windows
     first-pass:  present until the records that existed at the first start have been processed as a backfill
     backfills:   the offsets up to which stores have accepted late records (a list of `Backfill`)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog import pitfalls
+from streamlog.client.declarations.expired_rows import row_retention_ms
 from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.internals import is_remote
@@ -109,7 +110,8 @@ def missing_input(
         )
         if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
             yield Obstacle(f"it has results from records that {topic!r} no longer has", topic)
-        elif deleted:
+        elif deleted and (needs_history or is_remote(cluster) or row_retention_ms(cluster, topic) is None):
+            # A directory's cleaner retracts the expired rows of a declared table, so no result needs them.
             yield Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
         elif needs_history and not known.may_be_compacted and _has_holes(cluster, topic):
             yield Obstacle(

@@ -31,6 +31,7 @@ from streamlog.streams.deployment.manifest import (
     Manifest,
     read_evictions,
     read_recorded,
+    write_recorded,
 )
 from streamlog.streams.deployment.old_forms import old_forms_of, without_lists
 from streamlog.streams.deployment.rewriting import Changelog, Commits, Entries, rewrite_once
@@ -139,6 +140,15 @@ def upgrade_forms(
                 changelog.append(producer, number, old.converted(entries))
 
     rewrite_once(cluster, program.name, is_needed, write)
+    if recorded and not recorded.upgraded and program.hooks.kind == "application":
+        # Without a grace period, 0.4.0 retained the records of a join only for its window.
+        evictions: dict[str, object] = {
+            EVICTED + name: newest_changes(cluster, program.name, name)
+            for name, (spec, node) in program.topology.stores.items()
+            if spec.join_ms is not None and not node.has_grace
+            if topic_ids[name] in recorded.changelogs.get(name, ())
+        }
+        write_recorded(cluster, program.name, evictions)
     return sorted(topic_ids.values())
 
 

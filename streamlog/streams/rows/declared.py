@@ -11,10 +11,11 @@ from streamlog.client import serde
 from streamlog.client.declared_formats import encoding_of, key_parser
 from streamlog.client.handles import formats_of
 from streamlog.client.write_check import WriteCheck
+from streamlog.errors import SerializationError
 from streamlog.streams.rows.formats import Format
 from streamlog.values.class_fields import has_fields
 from streamlog.values.descriptions import Encoding
-from streamlog.values.keys import value_of, written_key
+from streamlog.values.keys import NULL_KEY, value_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.topology import Node
@@ -73,6 +74,11 @@ def declared_key_converter(
         try:
             return encode(value if parse is value_of and not read.is_computed else parse(plain(value)))
         except (ValueError, TypeError) as error:
+            if read.is_computed and key[:2] in (NULL_KEY, NULL_KEY + b"@"):
+                raise SerializationError(
+                    f"the group of None has no key in the declared topic {topic!r}. To leave it out, put "
+                    ".filter(lambda key, _: key is not None, with_key=True) before `to`"
+                ) from None
             raise WriteCheck(codec, topic, "key", is_stream=True).rejection(value, error) from error
 
     return convert

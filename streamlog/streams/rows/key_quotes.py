@@ -15,7 +15,7 @@ Equal numbers and instants get one spelling if the keys are compared. A key keep
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -25,11 +25,12 @@ from uuid import UUID
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import written_keys
-from streamlog.streams.rows.topology import changelog_topic
+from streamlog.streams.rows.topology import RepartitionNode, changelog_topic, repartition_topic
 from streamlog.values.keys import equalized, is_typed_string, text_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import TopicPartition
     from streamlog.streams.program import Program
     from streamlog.streams.rows.formats import Format
 
@@ -38,6 +39,8 @@ SAMPLE_RECORDS: Final = 50
 _OTHER_SPELLING: Final = re.compile(rb'\d\.0\b|\de\+?\d|"-?\d[\d.E+-]*"|\d[+-]\d\d:\d\d')
 """Finds a float without a fraction, a decimal in quotes, or the offset of a time."""
 _FRACTION: Final = re.compile(rb"\d\.\d|" + _OTHER_SPELLING.pattern)
+_WINDOW: Final = re.compile(rb"(\xff\x00\xfe)?@[-\d]+\Z")
+"""Finds the end of a changelog key that has a window, or the times of a session or sliding entry."""
 
 
 class KeyQuotes:
@@ -47,7 +50,13 @@ class KeyQuotes:
         """`application` is the name that the program runs under, which is another one in a rebuild."""
         self._program, self._format, self._application = program.substitute or program, format, application
         formats = _connected(format)
-        self._stores = [spec for spec, _ in program.topology.stores.values() if spec.key_format in formats]
+        stores = [
+            (spec, node) for spec, node in program.topology.stores.values() if spec.key_format in formats
+        ]
+        self._stores = [spec for spec, _ in stores]
+        self._moves = [
+            move.name for _, node in stores for move in node.parents if isinstance(move, RepartitionNode)
+        ]
         self._inputs = [other.key_topic for other in formats if other.key_topic is not None]
         is_compared = bool(self._stores or self._inputs or format.is_compared)
         self._equalizes = is_compared and program.hooks.checks_keys and not format.is_binary
@@ -76,23 +85,27 @@ class KeyQuotes:
 
     def _stored_spellings(self) -> set[bytes]:
         """Return the keys of the stores that may not be in the one spelling. The tasks of a process share them."""
-        cluster = self._program.running_cluster()
-        logs = {changelog_topic(self._application, spec.name): spec for spec in self._stores}
-        topics = [cluster.topic(name) for name in sorted(logs.keys() & set(cluster.topics))]
-        identity = [topic.topic_id for topic in topics]
+        cluster, application = self._program.running_cluster(), self._application
+        existing = set(cluster.topics)
+        # A rebuild must agree with the stores that it leaves alone.
+        rebuilt = () if application == self._program.name else self._program.topology.rebuilt
+        logs = {
+            name: spec
+            for spec in self._stores
+            if spec.name not in rebuilt
+            and (name := changelog_topic(self._program.name, spec.name)) in existing
+        }
+        identity = [cluster.topic(name).topic_id for name in sorted(logs)]
         if self._format.stored_spellings is None or self._format.stored_spellings[0] != identity:
             found: set[bytes] = set()
-            for topic in topics:
-                with cluster.consumer(stop_at_end=True) as consumer:
-                    consumer.assign([partition.topic_partition for partition in topic])
-                    consumer.seek_to_beginning()
-                    while not consumer.at_end:
-                        for columns in consumer.poll_columns(1.0, fields=("key",)):
-                            keys = filter(_OTHER_SPELLING.search, filter(None, columns.keys or ()))
-                            is_windowed = logs[topic.name].windows is not None
-                            found.update(
-                                key.rpartition(b"@")[0] or key if is_windowed else key for key in keys
-                            )
+            # Waiting records come first, because they may reach their changelog meanwhile.
+            moves = existing.intersection(repartition_topic(application, name) for name in self._moves)
+            committed = cluster.consumer_group(application).offsets() if moves else {}
+            for topic in moves:
+                found.update(_other_spellings(cluster, topic, committed, None))
+            for topic, spec in logs.items():
+                keys = _other_spellings(cluster, topic, {}, spec.keys_in)
+                found.update(keys if spec.windows is None else (_WINDOW.sub(b"", key) for key in keys))
             self._format.stored_spellings = identity, found
         return self._format.stored_spellings[1]
 
@@ -127,6 +140,27 @@ class KeyQuotes:
         if inputs and not changelogs and not any(format.is_declared for format in inputs):
             return None
         return any(_will_have_text(cluster, format) for format in inputs)
+
+
+def _other_spellings(
+    cluster: Cluster,
+    topic: str,
+    starts: Mapping[TopicPartition, int],
+    keys_in: Callable[[bytes, bytes], Iterable[bytes]] | None,
+) -> Iterator[bytes]:
+    """Yield a topic's keys that match `_OTHER_SPELLING`, from the given offsets or else the beginning."""
+    with cluster.consumer(stop_at_end=True, auto_offset_reset="earliest") as consumer:
+        consumer.assign([partition.topic_partition for partition in cluster.topic(topic)])
+        for partition in cluster.topic(topic):
+            tp = partition.topic_partition
+            consumer.seek(tp, max(starts.get(tp, 0), partition.log_start_offset))
+        while not consumer.at_end:
+            for part in consumer.poll_columns(1.0, fields=("key", "value") if keys_in else ("key",)):
+                keys: Iterable[bytes | None] = part.keys or ()
+                if keys_in is not None:
+                    records = zip(keys, part.values or (), strict=True)
+                    keys = {own for key, value in records if key and value for own in keys_in(key, value)}
+                yield from filter(_OTHER_SPELLING.search, filter(None, keys))
 
 
 def _has_one_spelling(keys: list[Any]) -> bool:

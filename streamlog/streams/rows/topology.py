@@ -85,6 +85,8 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For `app.table`, its topic, even if it has a changelog."""
     join_ms: int | None = None
     """For a stream join, how long records are kept."""
+    keys_in: Callable[[bytes, bytes], Iterable[bytes]] | None = None
+    """For a stream join, returns the keys in a changelog record, which has many records of the input."""
     is_internal: bool = False
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
     make_on_disk: Callable[[DiskRegion], AnyStore] | None = None
@@ -290,6 +292,8 @@ class Topology:
         """The tables that need a changelog because of their topics; see `running/table_logs.py`."""
         self.generated_names: set[str] = set()
         """The store names that were derived from the program, because it gave none."""
+        self.rebuilt: Collection[str] = ()
+        """The stores whose changelogs the latest rebuild replaces. It runs those before them too."""
 
     def generated_name(self, text: str) -> str:
         """Return a store name for a description of its contents."""

@@ -636,8 +636,8 @@ class Engine:
         inputs: dict[tuple[int, int], dict[str, TimeProgress]] = {}
         for tp, progress in added.items():
             inputs.setdefault((readers[tp.topic].number, tp.partition), {})[tp.topic] = progress
-        has_windows = any(spec.windows for spec, _ in self.program.topology.stores.values())
-        evictions = read_evictions(self.cluster, self.program.name) if inputs and has_windows else {}
+        may_evict = any(spec.keep_ms is not None for spec, _ in self.program.topology.stores.values())
+        evictions = read_evictions(self.cluster, self.program.name) if inputs and may_evict else {}
         for key in sorted(inputs):
             task = self.tasks.get(key) or Task(
                 self.plans[key[0]],
@@ -660,7 +660,7 @@ class Engine:
             )
             task.time.after_restoring(inputs[key])
             for name, fold in task.folds.items():
-                if fold.spec.windows:
+                if fold.spec.keep_ms is not None:
                     fold.store.restore_eviction(evictions.get(name), task.partition)
             for name, (_, time) in task.first_halves.items():
                 time.closed_ms = max([time.closed_ms, *evictions.get(name, {}).values()])

@@ -297,6 +297,7 @@ def rebuild(
     changes = rebuild_changes(parts, facts)
     copartitioning = Copartitioning(program, cluster)  # first, because it can add steps
     part = PartialTopology(program, cluster, [*lasts, *sinks])
+    program.topology.rebuilt = names
     again = _replaying(program, part)
     copartitioning.share_with(again.name)
     moves = [*move_topics(program, part.nodes), *deployment.replaced_moves(names)]

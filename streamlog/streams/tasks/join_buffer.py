@@ -88,6 +88,11 @@ _pack: Final = msgspec.msgpack.Encoder().encode
 unpack_block: Final = msgspec.msgpack.Decoder(BufferedBlock).decode
 
 
+def keys_in(key: bytes, value: bytes) -> tuple[bytes, ...]:
+    """Return the join keys in a changelog record."""
+    return unpack_block(value).keys if key[:-1].isdigit() else ()
+
+
 class JoinBuffer(StreamTime):
     """The records of both sides of a join.
 

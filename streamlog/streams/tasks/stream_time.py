@@ -47,7 +47,8 @@ class StreamTime:
         future_ms: The highest timestamp that was not allowed to advance it.
         lag_ms: How far a backfill keeps stream time behind all of these; see `running/time_lags.py`.
         has_evicted: For a windowed store, whether it has removed a window.
-        evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1.
+        evicted_ms: The last window start that an earlier, shorter retention has evicted, or -1. For a stream join,
+            the last timestamp to which that retention applies.
         closed_ms: A window start up to which no window accepts records, because some have been evicted, or -1.
     """
 

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import compress
+from itertools import compress, filterfalse
 from operator import itemgetter, not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -47,7 +47,13 @@ from streamlog.streams.steps.late_records import report_late_rows
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.deadlines import FOREVER
-from streamlog.streams.tasks.join_buffer import BufferedRecord, JoinBuffer, UnmatchedRecord, timestamp_of
+from streamlog.streams.tasks.join_buffer import (
+    BufferedRecord,
+    JoinBuffer,
+    UnmatchedRecord,
+    keys_in,
+    timestamp_of,
+)
 
 if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
@@ -164,6 +170,8 @@ class StreamJoin:
             pairs.rights.extend(found.rights)
         added += self._added(batch, records, is_buffered)
         self._report_expired(batch, pairs)
+        if self._buffer.evicted_ms >= 0 and not self._node.has_grace:
+            self._report_evicted(batch, is_buffered, pairs)
         if any(side.reach_ms is not None for side in self._sides):
             return self._results(self._with_unmatched(batch, records, is_buffered, pairs))
         # A record that is not buffered must not advance stream time, which could then not be restored.
@@ -317,6 +325,18 @@ class StreamJoin:
                 late.append(index)
         self._report_late(batch, late, now_ms)
 
+    def _report_evicted(self, batch: JoinBatch, is_buffered: list[bool], pairs: JoinedPairs) -> None:
+        """Report the unmatched records whose match may be among those that were retained only for the join window."""
+        times, buffer = batch.timestamps, self._buffer
+        if not times or min(times) - max(self._sides[0].span_ms) > buffer.evicted_ms:
+            return
+        late, matched, nows_ms = [], set(pairs.indexes), buffer.times_at(times)
+        for index in filterfalse(matched.__contains__, compress(range(len(times)), is_buffered)):
+            before_ms, after_ms = self._sides[batch.sides[index]].span_ms
+            if times[index] - before_ms <= buffer.evicted_ms and times[index] + after_ms < nows_ms[index]:
+                late.append(index)
+        self._report_late(batch, late, nows_ms[-1])
+
     def _count(self, side: JoinSide, batch: JoinBatch, dropped: list[int]) -> None:
         late = [index for index in dropped if batch.keys[index] is not None]
         if side.reach_ms is None:
@@ -440,6 +460,7 @@ def add_join(
         make=make,
         make_on_disk=make if keep_ms == FOREVER else None,
         join_ms=None if keep_ms == FOREVER else max(0, keep_ms),
+        keys_in=keys_in,
     )
     node = Node(
         word,
