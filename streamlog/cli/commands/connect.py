@@ -226,13 +226,13 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
         "--replace",
         action="store_true",
         help="the input files are the whole table: update the rows that have changed, and delete missing ones; "
-        "a SQLite file is the database that was imported from another path",
+        "a database is the one that was imported from another path or address",
     )
     parser.add_argument(
         "--append",
         action="store_true",
-        help="each input file has only new rows or corrections by --key, even under an earlier name; a SQLite file "
-        "is another database than those imported before; with --poll or a sink that is the only step, the copy "
+        help="each input file has only new rows or corrections by --key, even under an earlier name; a database "
+        "is another one than those imported before; with --poll or a sink that is the only step, the copy "
         "may keep rows that its source no longer has, and an export has the history of a table; "
         "each HTTP poll is a new observation; from kafka://, the topic may have records of its own",
     )
@@ -294,10 +294,11 @@ def _copy(
         Worker(cluster) as worker,
     ):
         if not are_named:
-            steps = [
-                step._replace(name=endpoints.name_in(cluster, str(step.source), step.target))
-                for step in steps
-            ]
+            with _without_secrets():
+                steps = [
+                    step._replace(name=endpoints.name_in(cluster, str(step.source), step.target))
+                    for step in steps
+                ]
         if not arguments.follow and not is_url(arguments.dir):
             _reject_running(cluster, steps)
         retry_options = {} if arguments.follow else {"errors_retry_timeout": RETRY_TIMEOUT_MS}

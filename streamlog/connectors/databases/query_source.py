@@ -32,6 +32,7 @@ from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
+from streamlog.connectors.databases.other_databases import is_same_database, join_other_databases
 from streamlog.connectors.databases.seen_rows import SeenRows
 from streamlog.connectors.databases.source_dialects import (
     as_double,
@@ -40,7 +41,6 @@ from streamlog.connectors.databases.source_dialects import (
     source_dialect,
 )
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.sqlite_files import is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.databases.topic_rows import TopicRows, digest_of
 from streamlog.connectors.running.connector import IS_STOPPING
@@ -107,8 +107,8 @@ def query(
             PostgreSQL, the source waits for longer ones too.
         exclude: The column, or list of columns, to leave out.
         append: Whether the rows are only ever added to the topic. They are then not read again when they gain a
-            column, and may repeat the keys of another SQLite file.
-        replace: Whether a SQLite file is the database that has filled the topic from another path.
+            column, and may repeat the keys of another database.
+        replace: Whether this database is the one that has filled the topic from another path or address.
 
     Raises:
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
@@ -199,6 +199,7 @@ class QuerySource(Source):
             )
             reader.is_append = self._is_same is False
             is_first = not position
+            may_repeat = bool(self._is_same)
             while True:
                 reader.follow_time_zone()
                 end = reader.end()
@@ -206,7 +207,7 @@ class QuerySource(Source):
                     if not self.destination.is_transformed:
                         reader.check_default_key(None if is_first else [])
                     if is_first:
-                        self._join_other_files(self.destination, reader)
+                        self._join_other_databases(self.destination, reader)
                     self.destination.describe(self.destination.topic, reader.description)
                     if position and not reader.copied_columns:
                         reader.copied_columns = self.destination.written_columns()
@@ -232,23 +233,37 @@ class QuerySource(Source):
                         yield [], reader.position() | self._stored
                     pause.wait(WRITER_POLL_MS)
                 is_idle = True
-                for records in reader.batches(end):
+                for records in self._unwritten(reader.batches(end)) if may_repeat else reader.batches(end):
                     is_idle = False
                     if self.destination is not None and not self.destination.is_transformed:
                         reader.check_default_key(records)
                     yield records, reader.position() | self._stored
+                may_repeat = False
                 if is_idle:
                     yield [], reader.position() | self._stored
         finally:
             self._database.close()
 
-    def _join_other_files(self, destination: Destination, reader: _Reader) -> None:
+    def _unwritten(self, batches: Iterable[list[Record]]) -> Iterator[list[Record]]:
+        """Omit the rows that the topic already has, because the same database was polled at another address."""
+        if self.destination is None or self.destination.is_transformed:
+            yield from batches
+            return
+        with closing(TopicRows(self.destination, self.destination.topic)) as stored:
+            stored.read()
+            for records in batches:
+                if new := [
+                    row for row in records if not row.key or stored.digest(row.key) != digest_of(row.value)
+                ]:
+                    yield new
+
+    def _join_other_databases(self, destination: Destination, reader: _Reader) -> None:
         """Check the topic's other sources before the first poll, and their keys unless the user's key may repeat."""
         rows = reader.description
         destination.check_not_renamed(destination.topic, rows.location if rows else None)
         if rows is not None and rows.location is not None and (rows.kind or not self._key):
             with closing(TopicRows(destination, destination.topic)) as stored:
-                join_other_files(
+                join_other_databases(
                     destination, destination.topic, stored, rows.location, reader.keys, self._is_same
                 )
 

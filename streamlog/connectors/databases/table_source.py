@@ -32,6 +32,7 @@ from streamlog.client.declarations.descriptions import declaration_of, descripti
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.imported_rows import ImportedRows
+from streamlog.connectors.databases.other_databases import is_file, is_same_database, join_other_databases
 from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
 from streamlog.connectors.databases.query_source import ID, ROWS_MAX, SPOOL_BYTES_MAX, as_key
 from streamlog.connectors.databases.source_dialects import (
@@ -41,7 +42,6 @@ from streamlog.connectors.databases.source_dialects import (
     source_dialect,
 )
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.sqlite_files import is_file, is_same_database, join_other_files
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.databases.topic_rows import NEW_TOPIC, TopicRows, digest_of
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
@@ -94,7 +94,7 @@ def tables(
         table: A table or view, which is written to the connector's topic. With a list of names, or `"*"` for
             all tables, each gets its own topic: `to="shop"` writes the table `orders` to `shop.orders`.
         exclude: The column, or list of columns, to leave out of all tables. `"users.password"` names one table's.
-        replace: Whether a SQLite file is the database that has filled the topic from another path.
+        replace: Whether this database is the one that has filled the topic from another path or address.
         append: Whether it is another database, whose rows are added although they repeat keys.
 
     Raises:
@@ -363,7 +363,7 @@ class TableSource(Source):
         # The equal rows of two databases must not share a key. SQLite files have their own check.
         others = {other.location for other in descriptions_of(cluster, topic) if other.source != name}
         others -= {None, (self._dialect.location(), table.qualified_name)}
-        is_shared = others and not is_file(self._dialect.location())
+        is_shared = others and not self._is_same and not is_file(self._dialect.location())
         return f"{name} " if self._is_same is False or is_shared else ""
 
     def _continues_rows(
@@ -372,7 +372,12 @@ class TableSource(Source):
         """Return whether an import without a position finds rows of its table, as after a reset or a move."""
         destination, location = self.destination, rows.location
         assert destination is not None and location is not None
-        if join_other_files(destination, topic, stored, location, keys, self._is_same):
+        prefix = f"{destination.connector} ".encode()
+
+        def plain_keys() -> Iterator[bytes]:
+            return (key.removeprefix(prefix) for key in keys())
+
+        if join_other_databases(destination, topic, stored, location, plain_keys, self._is_same):
             return False
         if stored.owns_rows(location, is_new=stored.is_new_source(location)):
             return True

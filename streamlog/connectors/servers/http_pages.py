@@ -10,27 +10,39 @@ from urllib.parse import parse_qsl, quote, unquote_plus
 
 import msgspec
 
-from streamlog.files.json_paths import json_at, scalar, scalar_fields
+from streamlog.files.json_paths import fields_of, json_at, scalar, scalar_fields
 
 NEXT_LINKS: Final = (
     "next", "next_page", "nextPage", "next_url", "next_page_url", "nextLink", "@odata.nextLink", "links.next",
     "links.next.href", "_links.next.href", "paging.next", "pagination.next", "meta.next", "info.next",
+    "nextRecordsUrl",
 )  # fmt: skip
 """The paths at which common frameworks put the URL of the next page."""
 _MORE: Final = re.compile(
-    r"next(_?(page|cursor|token|offset|url|link)\w*)?|has_?(more|next)\w*", re.IGNORECASE
+    r"next(_?(page|cursor|token|offset|url|link|records|results)\w*)?|has_?(more|next)\w*|continuation_?token",
+    re.IGNORECASE,
 )
 """The names of fields that announce another page in some way."""
 _TOKEN: Final = re.compile(r"next_?((?:page|cursor|token|offset)\w*)", re.IGNORECASE)
+_OFFSET_TOKEN: Final = re.compile(r"(?=.*[A-Za-z])(?!UTC|GMT)[^:]{4,}")
+"""The values of a field `offset` that are neither the number of the page's first item nor a time zone."""
 _ITEM_COUNT: Final = re.compile(
     r"(@odata\.)?count|total(_?(count|items|results|elements|records|entries))?", re.I
 )
 _PAGE_COUNT: Final = re.compile(r"(total_?|num_?)?pages|page_?count|last_?page", re.IGNORECASE)
+_PAGE_COUNT_HEADERS: Final = ("x-wp-totalpages", "x-total-pages", "x-pagination-page-count")
 _PAGE_NUMBER: Final = re.compile(r"(current_?)?page|page_?number", re.IGNORECASE)
 _HOLDERS: Final = re.compile(r"(_?meta(data)?|pag\w*|info|response_metadata)\.", re.IGNORECASE)
 """The objects that describe a list. The numbers in any other belong to the data."""
 _NONE: Final = (None, "", "false", 0, "0")
 SIMILARITY_MIN: Final = 0.8
+_TIME: Final = r"[^=]*=(\d{4}(-|/|%2F)\d\d|20\d{6}(\D|$)|1\d{9}(\d{3})?$)"
+"""The rest of a query parameter whose value is a date or a Unix time."""
+_START: Final = re.compile(
+    rf"[^=]*since[^=]*=|[^=]*(after|from|start|begin|min|gt|updated|modified){_TIME}", re.I
+)
+_END: Final = re.compile(rf"[^=]*(until|before|to|end|max|lt){_TIME}", re.IGNORECASE)
+"""The query parameters for the start and the end of a period."""
 
 
 class Envelope:
@@ -40,11 +52,13 @@ class Envelope:
         found = () if content is None else scalar_fields(content, depth=3)
         self._fields = {path: scalar(value) for path, value in found}
         self._total_header = headers.get("x-total-count", "")
+        self._pages_header = max(headers.get(name, "") for name in _PAGE_COUNT_HEADERS)
 
     def links(self) -> Iterator[str]:
-        """Yield the URLs in `NEXT_LINKS`. A relative one needs a query, because a token may also start with a slash."""
-        for link in map(self._fields.get, NEXT_LINKS):
-            if isinstance(link, str) and re.match(r"https?://|(/.*)?\?", link):
+        """Yield the URLs in `NEXT_LINKS`. Unless its field is named so, a path without a query may be a token."""
+        for path in NEXT_LINKS:
+            start = "https?://|[/?]" if path.lower().endswith("url") else r"https?://|(/.*)?\?"
+            if isinstance(link := self._fields.get(path), str) and re.match(start, link):
                 yield link
 
     def token(self) -> dict[str, Any]:
@@ -52,7 +66,18 @@ class Envelope:
         for path in self._announcements():
             if (found := _TOKEN.fullmatch(path.rpartition(".")[2])) and self._fields[path] != "true":
                 return {found[1][0].lower() + found[1][1:]: self._fields[path]}
-        return {}
+        offset = self._fields.get("offset")
+        is_token = (
+            isinstance(offset, str) and offset not in ("true", "false") and _OFFSET_TOKEN.fullmatch(offset)
+        )
+        return {"offset": offset} if is_token else {}
+
+    @property
+    def leads_on(self) -> bool:
+        """Whether it has a link, a token or a flag for another page, as opposed to any field such as `next`."""
+        return (
+            any(self.links()) or bool(self.token()) or "true" in map(self._fields.get, self._announcements())
+        )
 
     def announcement(self) -> str | None:
         """Return the path of a field which says that another page follows."""
@@ -65,11 +90,14 @@ class Envelope:
 
     @property
     def item_count(self) -> int | None:
-        return int(self._total_header) if self._total_header.isdecimal() else self._number(_ITEM_COUNT)
+        if self._total_header.isdecimal():
+            return int(self._total_header)
+        size = self._fields.get("totalSize")  # without `done`, it may be a number of bytes
+        return size if type(size) is int and "done" in self._fields else self._number(_ITEM_COUNT)
 
     @property
     def page_count(self) -> int | None:
-        return self._number(_PAGE_COUNT)
+        return int(self._pages_header) if self._pages_header.isdecimal() else self._number(_PAGE_COUNT)
 
     @property
     def page_number(self) -> int | None:
@@ -101,6 +129,38 @@ class Envelope:
 
 def _is_paging(path: str) -> bool:
     return path in NEXT_LINKS or any(map(_MORE.fullmatch, path.split(".")))
+
+
+def list_in(content: msgspec.Raw, depth: int = 2) -> str | None:
+    """Return the path of the longest array in an object, or `None` if it has only empty ones."""
+    fields = fields_of(content) if depth and bytes(content).startswith(b"{") else {}
+    for name in sorted(fields, key=lambda name: -len(fields[name])):
+        if re.match(rb"\[\s*[^\s\]]", bytes(fields[name])):
+            return name
+        if inner := list_in(fields[name], depth - 1):
+            return f"{name}.{inner}"
+    return None
+
+
+def reported_error(content: msgspec.Raw, is_null: bool) -> str | None:
+    """Return the field in which a response without items reports a failure. `is_null` is false for an empty list."""
+    for name, raw in fields_of(content).items() if bytes(content).startswith(b"{") else ():
+        value = msgspec.json.decode(raw)
+        # Some servers always send an object such as {"code": "ok"}.
+        is_error = name in ("error", "errors") and value and (is_null or isinstance(value, list))
+        if is_error or (name in ("ok", "success") and value is False):
+            return f"{name}={value!r:.200}"
+    return None
+
+
+def without_period(url: str) -> tuple[str, bool]:
+    """Return a URL without the parameters for a period, such as `since`, and whether that period has no end."""
+    path, _, query = url.partition("?")
+    parts = [part for part in query.split("&") if not _START.match(part)]
+    if parts == query.split("&"):
+        return url, False
+    others = [part for part in parts if not _END.match(part)]
+    return f"{path}?{'&'.join(others)}".removesuffix("?"), others == parts
 
 
 def continuation(content: msgspec.Raw, path: str) -> Any:

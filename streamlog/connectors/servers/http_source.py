@@ -10,6 +10,11 @@ Each poll starts at the URL and fetches all pages. With a cursor, it starts wher
 position is stored with the records, so everything that was read is written once. A later page that fails is
 requested again, up to `PAGE_FAILURES_MAX` times, before the poll starts over.
 
+A cursor may turn out to be a page token, which leads to the end of the list but not to later changes. During the first
+pass the position therefore has the field `is_first_pass`, and keeps every digest. If that pass ends without a token,
+`page_token` replaces `cursor`, and each poll follows the tokens from the first page as it would follow links. If that
+shows only in a later poll, the position `lacks_digests`, and the IDs are taken from the topic.
+
 Without IDs or a cursor, the position has the number of the last complete `poll`, and digests of its items and of
 those of an interrupted one after it.
 
@@ -24,9 +29,10 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from itertools import chain, compress, islice, takewhile
 from typing import Any, Final, NamedTuple
 
@@ -43,13 +49,16 @@ from streamlog.connectors.servers.http_pages import (
     Envelope,
     continuation,
     is_same,
+    list_in,
     number_in,
+    reported_error,
     with_parameters,
 )
+from streamlog.connectors.servers.item_ids import ItemIds, digest_of
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.csv_options import check_encoding
-from streamlog.files.json_paths import elements_of, json_at, scalar, summary
+from streamlog.files.json_paths import elements_of, json_at, summary
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
@@ -61,10 +70,18 @@ PAGE_FAILURES_MAX: Final = 5
 """The number of failures of one page after which a poll starts over, because the link to it may have expired."""
 REFETCH_MS: Final = 3_600_000
 """The longest time for which a 304 is trusted. A full page does not change when a second page appears."""
+FIRST_PASS: Final = -1
+"""The number of the poll under which a source without IDs remembers the items of its first pass."""
 NO_CONTENT: Final = frozenset({204, 205})
 JSON_LINES: Final = re.compile("ndjson|json-?l(ines)?$")
 """The media types of JSON Lines. A response of another type is read as JSON Lines if it is not one document."""
 LIST_INDEX: Final = re.compile(r"(^|\.)-?\d+(\.|$)")
+RESUMING_NAMES: Final = re.compile("since|sync|delta", re.IGNORECASE)
+"""The names of parameters that ask for later changes, and so are never page tokens."""
+PAGING_NAMES: Final = re.compile("next|pag|end|starting_after", re.IGNORECASE)
+"""The names of parameters and fields that are page tokens even if only an empty page lacks them."""
+PAST_END: Final = (400, 404, 416, 422)
+"""The statuses with which servers reject the request for a page after the last one."""
 UNTYPED: Final = ("text/plain", "application/octet-stream")
 PAGING_ADVICE: Final = (
     "name the query parameter with --page-parameter or --offset-parameter; in Python or a configuration file, "
@@ -107,13 +124,14 @@ def http(
         items: The path to the list in the response, such as `"data.events"`. By default the response itself
             is the list or object.
         id: The field that identifies an item. Each item is emitted once, with this field as its key. With
-            several fields, such as `["id", "updated_at"]`, an item is emitted again when any of them changes.
+            several fields, such as `["id", "updated_at"]`, an item is emitted again when any of them changes,
+            and the topic is a table.
             Without it, `cursor` or `append`, a poll stops before it repeats an item of the previous one.
         next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header, or
             with `items` to a common field such as `next`. `""` reads only the first page.
         cursor: A mapping from a query parameter to the path of its next value, such as `{"after":
             "meta.cursor"}`, or `{"since_id": "-1.id"}` for the ID of the last item. Each poll resumes from
-            the cursor.
+            the cursor. If the last page has none, it is a page token, and each poll reads all pages.
         page_parameter: The query parameter for the number of a page, such as `"page"`.
         offset_parameter: The query parameter for the number of items to skip, such as `"offset"`.
         append: Each poll is a new observation, so its items are emitted even if they are unchanged.
@@ -179,6 +197,8 @@ class HttpSource(Source):
         self._page_parameter = page_parameter
         self._offset_parameter = offset_parameter
         self._appends = appends
+        self.has_generated_name = False
+        """Whether `streamlog connect` has named the connector after its URL."""
         self._encoding = encoding
         self._client = client
         self._every_ms = every_ms
@@ -188,6 +208,8 @@ class HttpSource(Source):
         self._cursor = cursor
         self._clock = SystemClock()
         self._found_paths: set[str] = set()
+        self._has_page_token = False
+        """Whether the cursor is known to be a page token."""
         self._page_count = 0
         """The number of pages that the current poll has received."""
         self._repeated_targets: set[str] = set()
@@ -195,23 +217,28 @@ class HttpSource(Source):
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        if self.destination is not None:
-            self.destination.describe(self.destination.topic)
         state = dict(position or {})
         seen = SeenItems(state)
-        poll = self._poll_by_cursor if self._cursor else self._poll_by_links
+        self._item_ids = ItemIds(self._ids, seen, self.destination, is_feed=bool(self._cursor))
+        if self.destination is not None and self._ids and not self._appends:
+            self._item_ids.open_topic(
+                self._client.origin + self._client.target, state, self.has_generated_name
+            )
+        elif self.destination is not None:
+            self.destination.describe(self.destination.topic)
         try:
             while True:
                 due_ms = self._clock.monotonic_ms() + self._every_ms
                 cursor = state.get("cursor")
                 self._page_count = 0
                 self._repeated_targets.clear()
-                for records in poll(state, seen):
+                for records in self._poll(state, seen):
                     self.is_provisional, cursor = cursor == state.get("cursor"), state.get("cursor")
                     if records:  # an empty batch would mean that the poll has ended
                         yield records, {**state, **seen.fields()}
                 self.is_provisional = False
                 state[VERSION_FIELD] = VERSION
+                self._item_ids.in_topic.clear()
                 if retries := REQUEST_RETRIES.get():
                     retries.end_poll()
                 position = {**state, **seen.fields()}
@@ -220,6 +247,21 @@ class HttpSource(Source):
                     yield [], position
         finally:
             self._client.close()
+
+    def _poll(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
+        """Yield the new records of one poll."""
+        self._has_page_token = state.get("page_token") == self._cursor
+        if self._cursor and not self._has_page_token:
+            has_resumed = "cursor" in state
+            if not has_resumed and self._may_be_page_token():
+                state["is_first_pass"] = True
+            yield from self._poll_by_cursor(state, seen)
+            if not (has_resumed and state.get("page_token") == self._cursor):
+                return
+        if "lacks_digests" in state:
+            self._item_ids.read_topic(is_own=True)
+        yield from self._poll_by_links(state, seen)
+        state.pop("lacks_digests", None)
 
     def _incomplete(self, problem: str, advice: str = PAGING_ADVICE) -> ConnectorError:
         return ConnectorError(
@@ -261,6 +303,7 @@ class HttpSource(Source):
         counts: Counter[str] = Counter()
         first = self._page(response)
         number = state.get("poll", 0) + 1
+        appends = self._appends and not self._cursor
         has_numbers = self._page_parameter or self._offset_parameter
         for page in (
             self._numbered_pages(first) if has_numbers else self._linked_pages(self._client.target, first)
@@ -271,7 +314,7 @@ class HttpSource(Source):
             totals += [] if total is None else [total]
             items = page.items
             if self._ids:
-                yield self._records(self._unwritten(items, state, seen), seen)
+                yield self._records(self._unwritten(items, state, seen))
                 continue
             is_written = False
             if _validators(page.response):
@@ -283,15 +326,16 @@ class HttpSource(Source):
                 for key in map(digest, [body, *tagged]):
                     counts[key] += 1
                     is_written |= not seen.add(digest(f"{key} {counts[key]}".encode()))
-            if not self._appends:
+            if not appends:
                 state["poll"] = number - 1
                 items = self._once(items, seen, number, counts, is_written)
-            yield [] if is_written else self._records(items, seen)
+            yield [] if is_written else self._records(items)
         self._check_totals(first, count, item_count, totals)
+        yield self._item_ids.reverted()
         seen.prune(keep_unlisted=bool(self._ids))
         for name in (*VALIDATORS, "fetched_ms", "poll"):
             state.pop(name, None)
-        if not (self._ids or self._appends):
+        if not (self._ids or appends):
             state["poll"] = number
         if count == 1 and validators and _is_reliable(response):
             state.update(validators, fetched_ms=self._clock.wall_ms())
@@ -299,14 +343,19 @@ class HttpSource(Source):
     def _once(
         self, items: list[msgspec.Raw], seen: SeenItems, number: int, counts: Counter[str], is_written: bool
     ) -> list[msgspec.Raw]:
-        """Return the items that an interrupted attempt at this poll has not written. Raise if the last poll has."""
+        """Return the items that no attempt at this poll has written.
+
+        An item of the last poll is omitted if the source has a cursor, and is otherwise an error.
+        """
         unwritten = []
         for item in items:
             content = digest(bytes(item))
             counts[f"item {content}"] += 1
-            if seen.add(_poll_digest(number, item, counts[f"item {content}"])):
+            occurrence = counts[f"item {content}"]
+            is_known = bool(self._cursor) and _poll_digest(number - 1, item, occurrence) in seen
+            if seen.add(_poll_digest(number, item, occurrence)) and not is_known:
                 unwritten.append(item)
-            if not is_written and _poll_digest(number - 1, item) in seen:
+            if not (is_written or self._cursor) and _poll_digest(number - 1, item) in seen:
                 raise ConnectorError(
                     f"{self._client.origin}: this poll would repeat {summary(item)}, which the previous one has "
                     "written; pass --id FIELD (id=) or a cursor to write each item once, or --append (append=True) "
@@ -321,16 +370,13 @@ class HttpSource(Source):
         if (number := state.get("poll")) is None:
             return items
         written = [any(_poll_digest(one, item) in seen for one in (number, number + 1)) for item in items]
-        self._records(list(compress(items, written)), seen)
+        self._records(list(compress(items, written)))
         return [item for item, is_written in zip(items, written, strict=True) if not is_written]
 
     def _check_totals(self, first: _Page, page_count: int, item_count: int, totals: list[int]) -> None:
         """Raise if a poll has read less than the server states. The list may grow meanwhile, so the lowest counts."""
-        if self._next_page == "" or number_in(self._client.target, self._page_parameter or "page") not in (
-            None,
-            0,
-            1,
-        ):
+        first_number = number_in(self._client.target, self._page_parameter or "page") or 0
+        if self._next_page == "" or self._cursor or first_number > 1:
             return
         item_count += number_in(self._client.target, self._offset_parameter or "offset") or 0
         pages = self._envelope(first).page_count or 0
@@ -348,23 +394,27 @@ class HttpSource(Source):
             number = self._envelope(first).page_number
         may_repeat = number is None and bool(self._page_parameter)  # the first page may be number 0 or 1
         page, number = first, number or 0
+        page_count = item_count = 0
         while True:
             yield page
             envelope = self._envelope(page)
+            page_count, item_count = page_count + 1, item_count + len(page.items)
+            # On the first page, a count may just be its size.
+            is_complete = page_count == envelope.page_count or (
+                item_count == envelope.item_count
+                and (page_count > 1 or "x-total-count" in page.response.headers)
+            )
+            past_end = PAST_END if is_complete else (404,)
             number += 1 if self._page_parameter else len(page.items)
             if not page.items or envelope.is_last or (envelope.page_count or number + 1) < number:
                 return
-            following = self._fetch(
-                with_parameters(self._client.target, {name: number}), may_be_past_end=True
-            )
+            following = self._fetch(with_parameters(self._client.target, {name: number}), past_end)
             if may_repeat and following.items == first.items:
                 number += 1
-                following = self._fetch(
-                    with_parameters(self._client.target, {name: number}), may_be_past_end=True
-                )
+                following = self._fetch(with_parameters(self._client.target, {name: number}), past_end)
             may_repeat = False
             if following.items == page.items:
-                if page is first:
+                if page is first and not is_complete:
                     raise self._incomplete(f"the server ignores the parameter {name!r}")
                 return
             if not following.items or following.items == first.items:
@@ -393,6 +443,8 @@ class HttpSource(Source):
                 raise self._incomplete(f"the server ignores the parameter {min(token)!r}")
             if first_link and items == first_items and self._next_target(page) == first_link:
                 return  # this is the first page under another URL
+            if self._items is None and not self._cursor and self._next_page is None:
+                self._check_is_item(page)
             yield page
             empty_pages = 0 if items else empty_pages + 1
             link = self._next_target(page)
@@ -415,6 +467,14 @@ class HttpSource(Source):
             except ConnectorError as error:
                 raise self._incomplete(f"a guessed parameter failed ({error})") if token else error from None
 
+    def _check_is_item(self, page: _Page) -> None:
+        """Raise if a response that would become one record is a page of a list, and the others would be missed."""
+        if page.content is None or next_link(page.response.headers):
+            return
+        if Envelope(page.content, {}).leads_on and (path := list_in(page.content)):
+            advice = f'pass --items {path} (items=); if the whole response is the item, set next_page=""'
+            raise self._incomplete("the response is one page of a list", advice)
+
     def _check_scroll(self, target: str) -> None:
         """Start the poll over if a scroll may have moved past items whose response was lost."""
         if self._ids and target in self._repeated_targets:
@@ -427,10 +487,20 @@ class HttpSource(Source):
             link = next_link(page.response.headers)
             if link is None and not self._cursor:
                 return self._announced_target(page)
+            if link is None and self._has_page_token:
+                return self._token_target(page)
         elif self._next_page and page.content is not None:
             self._check_path(self._next_page, page)
             link = continuation(page.content, self._next_page)
         return None if link in (None, "", "false") else self._client.resolve(str(link), page.response.target)
+
+    def _token_target(self, page: _Page) -> str | None:
+        if token := self._cursor_after(page, {}):
+            return self._cursor_target(token)
+        if page.items and page.response.target == self._client.target:
+            for path in self._cursor.values():
+                self._check_path(path, page)
+        return None
 
     def _announced_target(self, page: _Page) -> str | None:
         envelope = self._envelope(page)
@@ -444,47 +514,77 @@ class HttpSource(Source):
 
     # -- pages with a cursor ---------------------------------------------------------------------------------
 
+    def _may_be_page_token(self) -> bool:
+        """Return whether the cursor may only be meant for paging. A value from an item is one to resume from."""
+        return not any(
+            RESUMING_NAMES.search(name) or (LIST_INDEX.search(path) and name != "starting_after")
+            for name, path in self._cursor.items()
+        )
+
+    def _lacks_page_token(self, page: _Page) -> bool:
+        """Return whether a page is the last of a list. A feed would give a cursor after any items."""
+        is_named = any(map(PAGING_NAMES.search, chain(*self._cursor.items())))
+        return (bool(page.items) or is_named) and not self._cursor_after(page, {})
+
     def _poll_by_cursor(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
         """Yield the new records of each page after the cursor, keeping `state` and `seen` up to date."""
         requested: set[str] = set()
         fetched: dict[str, _Page] = {}
         empty_pages = earlier_count = 0
+        is_first_pass, is_last = "is_first_pass" in state, False
+        listed: Counter[str] = Counter()
         while (
             target := self._cursor_target(cursor := state.get("cursor", {}))
         ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
             requested.add(target)
             _, items, content = first = fetched.pop(target, None) or self._fetch(target)
             if content is None:
-                return
+                break
             empty_pages = 0 if items else empty_pages + 1
             cursor = self._cursor_after(first, cursor)
             is_stuck = is_same(target, self._cursor_target(cursor))
-            counts: Counter[bytes] = Counter()
+            is_last = self._lacks_page_token(first)
+            new_records = partial(self._new_records, state, seen, target, Counter(), listed)
             for page in self._skipped_pages(
                 first, None if is_stuck else self._cursor_target(cursor), fetched
             ):
-                yield self._new_records(
-                    items, state, seen, target, counts
-                )  # the cursor moves after the last page
+                yield new_records(items)  # the cursor moves after the last page
                 items, cursor = page.items, self._cursor_after(page, cursor) if is_stuck else cursor
+                is_last = is_last and not self._cursor_after(page, {})
             if cursor:
                 state["cursor"] = cursor
             elif items:
                 for path in self._cursor.values():
                     self._check_path(path, first)
             # The last page often has no new cursor, so the next poll fetches its items again.
-            records = self._new_records(items, state, seen, target, counts)
+            records = new_records(items) + self._item_ids.reverted()
             if records and earlier_count:  # the page before was full
                 state["page_size"] = max(state.get("page_size", 0), earlier_count)
             # A server with links would give a full page one if more items followed.
             earlier_count = 0 if next_link(first.response.headers) else len(first.items)
-            seen.prune(keep_unlisted=bool(self._ids) or "poll" in state)
+            if not is_first_pass:
+                seen.prune(keep_unlisted=bool(self._ids) or "poll" in state)
             yield records
             is_full = items is first.items and len(items) >= state.get("page_size", 0) > 1
             if is_stuck and is_full and any(map(LIST_INDEX.search, self._cursor.values())):
                 advice = "use a cursor with unique values, or request larger pages in the URL"
                 raise self._incomplete("all items of a full page have the cursor's value", advice)
-        state.pop("poll", None)
+        state.pop("is_first_pass", None)
+        if content is not None:
+            state.pop("poll", None)
+        if is_last and (items or state.get("cursor")):
+            self._adopt_page_token(state, is_first_pass)
+
+    def _adopt_page_token(self, state: dict[str, Any], is_first_pass: bool) -> None:
+        """Make each poll start at the first page, unless the items that were written from there are unknown."""
+        if self._may_be_page_token() and (is_first_pass or self._item_ids.has_all_records()):
+            self._has_page_token = True
+            state["page_token"] = self._cursor
+            state.pop("cursor", None)
+            if not is_first_pass:
+                state["lacks_digests"] = True
+            elif not self._ids:
+                state["poll"] = FIRST_PASS
 
     def _cursor_after(self, page: _Page, cursor: dict[str, Any]) -> dict[str, Any]:
         """Return the cursor that a page has, or else `cursor`. An empty list does not remove a value."""
@@ -498,14 +598,18 @@ class HttpSource(Source):
 
     def _new_records(
         self,
-        items: list[msgspec.Raw],
         state: dict[str, Any],
         seen: SeenItems,
         target: str,
         counts: Counter[bytes],
+        listed: Counter[str],
+        items: list[msgspec.Raw],
     ) -> list[Record]:
+        """Return records for the new items. `counts` has the items from `target`, and `listed` those of the poll."""
+        if "is_first_pass" in state and not self._ids:
+            self._once(items, seen, FIRST_PASS, listed, is_written=True)
         items = items if self._ids else _unseen(items, seen, target, counts)
-        return self._records(self._unwritten(items, state, seen), seen)
+        return self._records(self._unwritten(items, state, seen))
 
     def _skipped_pages(
         self, page: _Page, next_target: str | None, fetched: dict[str, _Page]
@@ -540,13 +644,13 @@ class HttpSource(Source):
 
     # -- responses and their items ---------------------------------------------------------------------------
 
-    def _fetch(self, target: str, may_be_past_end: bool = False) -> _Page:
+    def _fetch(self, target: str, past_end: Container[int] = ()) -> _Page:
         """Request a page, and repeat the request after retriable failures if the poll has earlier pages."""
         retries = REQUEST_RETRIES.get() if self._page_count else None
         failures = 0
         while True:
             try:
-                return self._page(self._get(target, {}, may_be_past_end))
+                return self._page(self._get(target, {}, past_end))
             except AwayError as error:
                 failures += 1
                 if retries is None or failures == PAGE_FAILURES_MAX or not retries.back_off(error):
@@ -559,9 +663,9 @@ class HttpSource(Source):
                 # The link may have expired during the backoff. The first page leads to a new one.
                 raise AwayError(str(error)) from None
 
-    def _get(self, target: str, conditions: Mapping[str, str], may_be_past_end: bool = False) -> Response:
+    def _get(self, target: str, conditions: Mapping[str, str], past_end: Container[int] = ()) -> Response:
         response = self._client.request("GET", target, headers=conditions)
-        if may_be_past_end and response.status == 404:
+        if response.status in past_end:
             return replace(response, status=204)
         if response.status in (200, 203, *NO_CONTENT) or (response.status == 304 and conditions):
             return response
@@ -596,37 +700,21 @@ class HttpSource(Source):
             raise AwayError(f"{self._client.origin}: there is no {self._items!r} in {summary(content)}")
         text = bytes(found)
         items = [] if text == b"null" else elements_of(text) if text.startswith(b"[") else [found]
+        if not items and (failure := reported_error(content, text == b"null")):
+            raise AwayError(f"{self._client.origin} reports an error instead of items: {failure}")
         return _Page(response, items, content)
 
-    def _records(self, items: list[msgspec.Raw], seen: SeenItems) -> list[Record]:
-        """Return records for the items. With `id`, skip those in `seen` and add the others to it."""
-        if not self._ids:
-            return [Record(value=bytes(item)) for item in items]
-        for path in self._ids[1:] if items else ():
-            if path not in self._found_paths and all(json_at(item, path) is None for item in items):
-                raise ConnectorError(f"no item has the part {path!r} of the ID, as in {summary(items[0])}")
-            self._found_paths.add(path)
-        records = []
-        for item in items:
-            values = [json_at(item, path) for path in self._ids]
-            key = scalar(values[0])
-            if key is None:
-                raise ConnectorError(f"an item has no ID: there is no {self._ids[0]!r} in {summary(item)}")
-            if seen.add(_digest_of(values)):
-                records.append(Record(key=str(key).encode(), value=bytes(item)))
-        return records
+    def _records(self, items: list[msgspec.Raw]) -> list[Record]:
+        """Return records for the items. With `id`, skip those that were written before."""
+        return self._item_ids.records(items) if self._ids else [Record(value=bytes(item)) for item in items]
 
     def _identity(self, item: msgspec.Raw) -> str:
         """Return a digest of an item's ID, or else of the whole item."""
-        return _digest_of([json_at(item, path) for path in self._ids] or [item])
+        return digest_of([json_at(item, path) for path in self._ids] or [item])
 
 
 def _poll_digest(number: int, item: msgspec.Raw, occurrence: int = 1) -> str:
     return digest(b"poll %d %d %b" % (number, occurrence, bytes(item)))
-
-
-def _digest_of(values: Iterable[msgspec.Raw | None]) -> str:
-    return digest(b"\n".join(b"" if value is None else bytes(value) for value in values))
 
 
 def _unseen(

@@ -3,7 +3,8 @@
     {"seen": [up to 1,000 digests], "seen 1": [...], "seen 2": [...]}
 
 Each field of a position is a separate record, so the number of digests is unlimited, and a new item rewrites
-only the last field.
+only the last field. For an ID of several fields, a digest has the form KEY:VERSION, and the last one of a key is the
+version that was written last.
 """
 
 from __future__ import annotations
@@ -33,6 +34,16 @@ class SeenItems:
         )
         self._all = {digest for digests in self._fields.values() for digest in digests}
         self._listed: set[str] = set()  # since the last call to `prune`
+        self._latest = self._latest_versions()
+
+    def _latest_versions(self) -> dict[str, str]:
+        return {
+            item.partition(":")[0]: item for items in self._fields.values() for item in items if ":" in item
+        }
+
+    def latest(self, key: str) -> str | None:
+        """Return the last digest that was added for a key."""
+        return self._latest.get(key)
 
     def __contains__(self, item: object) -> bool:
         return item in self._all
@@ -43,11 +54,20 @@ class SeenItems:
         if item in self._all:
             return False
         self._all.add(item)
+        if ":" in item:
+            self._latest[item.partition(":")[0]] = item
         last = next(reversed(self._fields), 0)
         if len(self._fields.get(last, ())) >= FIELD_DIGESTS_MAX:
             last += 1
         self._fields[last] = [*self._fields.get(last, ()), item]  # earlier positions share the old list
         return True
+
+    def renew(self, items: list[str]) -> None:
+        """Make some digests the latest of their keys."""
+        if items:
+            self._remove(items)
+        for item in items:
+            self.add(item)
 
     def prune(self, *, keep_unlisted: bool) -> None:
         """Remove the digests that were not listed since the last call.
@@ -61,12 +81,16 @@ class SeenItems:
         if len(self._all) - len(listed) <= 2 * kept:
             return
         unlisted = [digest for digests in self._fields.values() for digest in digests if digest not in listed]
-        self._all.difference_update(unlisted[: len(unlisted) - kept])
+        self._remove(unlisted[: len(unlisted) - kept])
+
+    def _remove(self, items: list[str]) -> None:
+        self._all.difference_update(items)
         remaining = {
             number: [digest for digest in digests if digest in self._all]
             for number, digests in self._fields.items()
         }
         self._fields = {number: digests for number, digests in remaining.items() if digests}
+        self._latest = self._latest_versions()
 
     def fields(self) -> Mapping[str, list[str]]:
         """Return the fields to store in the position."""

@@ -31,7 +31,7 @@ from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
 from streamlog.connectors.running.positions import move_position, stored_positions
 from streamlog.connectors.running.sink_positions import current_positions
-from streamlog.connectors.servers.http_source import http
+from streamlog.connectors.servers.http_source import HttpSource, http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
 from streamlog.connectors.worker import Worker
@@ -159,7 +159,7 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
     sinks that store their own positions, because those positions identify the endpoint. Any other connector
     moves the position to its unique name, so that the others start from the beginning instead of skipping data.
 
-    A local target or SQLite database also keeps the name that it had under another path.
+    A local target or a database that is written to also keeps the name that it had at another path or address.
     """
     if (
         earlier := _name_in_target(cluster, source, target) or _name_of_spelling(cluster, source, target)
@@ -189,21 +189,30 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
 
 
 def _name_in_target(cluster: Cluster, source: str, target: str) -> str | None:
-    """Return the generated name under which a local target stores its furthest position in the topic."""
+    """Return the generated name under which a local target or a database stores its furthest position in the topic."""
     topic = topic_of(source)
     path = os.path.expanduser(target.removeprefix(_SQLITE))
-    if topic is None or not os.path.exists(path):
+    if topic is None:
         return None
-    suffix = r"sqlite-\S*-[0-9a-f]{8}" if target.startswith(_SQLITE) else r"\S+"
-    place = re.compile(rf"({re.escape(_short_name([topic]))}-to-{suffix}) (\S+)-\d+ (\S+)")
+    factory = _factory(target, is_source=False)
+    is_server = factory is sql and not target.startswith("sqlite")
+    if not (is_server or os.path.exists(path)):
+        return None
+    schemes = "(?:postgres|mysql|mariadb)" if is_server else "sqlite-"
+    suffix = rf"{schemes}\S*-[0-9a-f]{{8}}" if factory is sql else r"\S+"
+    names = f"{re.escape(_short_name([topic]))}-to-{suffix}"
+    place = re.compile(rf"({names}) (\S+)-\d+ (\S+)")
     name = name_for(source, target)
-    with closing(_factory(target, is_source=False)(target)) as sink:
+    groups = {group for group in cluster.groups if re.fullmatch(f"connect-{names}", group)}
+    if is_server and groups == {f"connect-{name}"}:
+        return None
+    with closing(factory(target)) as sink:
         try:
             stored = sink.positions()
         except Exception as error:
-            if f"connect-{name}" in cluster.groups:
+            if f"connect-{name}" in cluster.groups or (is_server and not groups):
                 return None  # the connector retries, or reports the error
-            raise ConnectorError(f"cannot write to {target}: {describe_error(error)}") from error
+            raise ConnectorError(f"cannot write to {shown(target)}: {describe_error(error)}") from error
     topics = {name for name in cluster.topics if f"{name}.".startswith(f"{topic}.")}  # as with --all-tables
     progress: Counter[str] = Counter()
     for position in current_positions(stored).values():
@@ -327,7 +336,7 @@ def add(
                 )
         own, others = _split_options(name, factory, {"select": target_topic}, options)
         subject = factory(source, **own)
-        if isinstance(subject, FileSource):
+        if isinstance(subject, (FileSource, HttpSource)):
             subject.has_generated_name = not is_named
         worker.source(name, subject, to=target_topic, **others)
     else:

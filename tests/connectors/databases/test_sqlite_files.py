@@ -56,7 +56,7 @@ def test_repeated_keys_need_a_decision(cluster, tmp_path, load, option, is_moved
         source = "TOPIC 't'" if load.is_poll else "t"  # In a poll, the repeated key could be an update.
         assert (copied, in_sql(cluster, source)) == (2, sorted(FIRST + second))
     else:  # An import writes a tombstone and the new row, and a poll never deletes.
-        assert (copied, in_sql(cluster)) == (2, FIRST[:1] * load.is_poll + second)
+        assert (copied, in_sql(cluster)) == (2 - load.is_poll, FIRST[:1] * load.is_poll + second)
     assert load("new/shop.db") == 0
 
 

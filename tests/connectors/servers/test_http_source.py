@@ -6,6 +6,7 @@ import gzip
 import json
 import random
 from contextlib import nullcontext
+from dataclasses import replace
 from hashlib import blake2b
 from typing import Any
 from urllib.parse import parse_qsl
@@ -13,6 +14,8 @@ from urllib.parse import parse_qsl
 import pytest
 
 from streamlog import connectors
+from streamlog.client.services.internals import internal_producer
+from streamlog.connectors.running.positions import key_of, wait_until_stable
 from streamlog.connectors.servers import http_source, seen_items
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import values
@@ -552,13 +555,13 @@ def test_first_page_under_another_url_is_not_written_again() -> None:
 ITEMS = [{"id": number} for number in range(1, 26)]
 
 
-def api(parameter: str, start_of: Any, fields_of: Any, past_end: int = 200) -> Any:
+def api(parameter: str, start_of: Any, fields_of: Any, past_end: int = 200, **headers: str) -> Any:
     """Serve `ITEMS`, ten to a page. The functions get the parameter's value, and the index of the next item."""
 
     def answer(request: Request) -> Answer:
         start = start_of(query_of(request).get(parameter))
         content = {"rows": ITEMS[start : start + 10], **fields_of(start + 10)}
-        return 200 if content["rows"] else past_end, {}, json.dumps(content).encode()
+        return 200 if content["rows"] else past_end, headers, json.dumps(content).encode()
 
     return answer
 
@@ -581,6 +584,28 @@ APIS = {
     "pages": (api("p", from_one, lambda end: {"page": end // 10, "pages": 3}, 400), BY_PAGE, True),
     "total": (api("skip", at, lambda end: {"meta": {"count": 10, "total": 25}}), BY_OFFSET, True),
     "has_more": (api("skip", at, lambda end: {"hasMore": end < 25}, 400), BY_OFFSET, True),
+    "page_header": (api("p", from_one, lambda end: {}, 400, **{"X-WP-TotalPages": "3"}), BY_PAGE, True),
+    "page_header_from_zero": (
+        api("p", lambda page: 10 * int(page or 0), lambda end: {}, 422, **{"X-Total-Pages": "3"}),
+        BY_PAGE,
+        True,
+    ),
+    "total_header": (api("skip", at, lambda end: {}, 416, **{"X-Total-Count": "25"}), BY_OFFSET, True),
+    "total_size": (api("skip", at, lambda end: {"totalSize": 25, "done": end > 25}, 400), BY_OFFSET, True),
+    "records_url": (
+        lambda request: api("skip", at, lambda end: {"nextRecordsUrl": f"/q/{end}"} if end < 25 else {})(
+            replace(request, target=request.target.replace("/q/", "/?skip="))
+        ),
+        {},
+        False,
+    ),
+    "offset_token": (
+        api(
+            "offset", lambda token: at(token and token[4:]), lambda end: {"offset": f"itr/{end}" * (end < 25)}
+        ),
+        {},
+        False,
+    ),
     "unknown_token": (
         api("after", at, lambda end: {"next_cursor": end if end < 25 else None}),
         {"cursor": {"after": "next_cursor"}},
@@ -621,6 +646,168 @@ def test_numbers_of_the_data_are_no_totals(cluster) -> None:
         assert rounds(cluster, server.url, items="rows") == [b"1"]
         server.answer = answering({"total": 59, "has_more": True})
         assert len(rounds(cluster, server.url)) == 2
+        server.answer = answering({"total": 59, "next": "Tuesday", "lines": [1]})
+        assert len(rounds(cluster, server.url)) == 3
+        for number, offset in enumerate([10, "10", "+02:00", "UTC+2"], 2):
+            server.answer = answering({"rows": [number], "offset": offset})
+            assert len(rounds(cluster, server.url, items="rows")) == number + 2
+
+
+@pytest.mark.parametrize(("pages", "fails"), [("1", False), ("2", True)])
+def test_error_ends_the_list_only_after_the_stated_pages(cluster, pages: str, fails: bool) -> None:
+    def answer(request: Request) -> Answer:
+        status = 400 if query_of(request).get("p") == "2" else 200
+        return status, {"x-wp-totalpages": pages}, b'{"rows": [1], "count": 1}'
+
+    with serving(answer) as server, fails_if(fails, "400"):
+        rounds(cluster, server.url, items="rows", **BY_PAGE)
+    assert values(cluster, "t") == [b"1"]
+
+
+@pytest.mark.parametrize("id", ["id", None])
+@pytest.mark.parametrize("name", ["link", "token", "records_url", "has_more"])
+def test_page_without_items_option_is_no_record(cluster, name: str, id: str | None) -> None:
+    answer, options, _ = APIS[name]
+    with serving(answer) as server:
+        assert len(polled(connectors.http(server.url, next_page=""), None)[0]) == 1
+        with pytest.raises(ConnectorError, match="--items rows"):
+            rounds(cluster, server.url, id=id)
+        assert list(map(json.loads, rounds(cluster, server.url, items="rows", id=id, **options))) == ITEMS
+
+
+@pytest.mark.parametrize("failing_page", [None, "2"])
+@pytest.mark.parametrize(
+    ("content", "fails"),
+    [
+        ({"rows": None, "errors": [{"message": "timeout"}]}, True),
+        ({"rows": None, "error": "timeout"}, True),
+        ({"rows": [], "errors": ["timeout"]}, True),
+        ({"rows": [], "success": False}, True),
+        ({"rows": None, "errors": [], "error": None}, False),
+        ({"rows": [], "error": {"code": "ok"}}, False),
+    ],
+)
+def test_reported_error_is_not_the_end(cluster, content, fails: bool, failing_page: str | None) -> None:
+    working = APIS["silent"][0]
+
+    def answer(request: Request) -> Answer:
+        return (answering(content) if query_of(request).get("p") == failing_page else working)(request)
+
+    with serving(answer) as server:
+        with fails_if(fails, "reports an error"):
+            rounds(cluster, server.url, items="rows", id="id", **BY_PAGE)
+        server.answer = working
+        assert list(map(json.loads, rounds(cluster, server.url, items="rows", id="id", **BY_PAGE))) == ITEMS
+
+
+def after_token(items: list[Any], name: str, path: str, is_on_last_page: bool) -> Any:
+    """Serve the items after the ID in the parameter `name`, two to a page, with the last ID in the field `path`."""
+
+    def answer(request: Request) -> Answer:
+        after = query_of(request).get(name)
+        rest = items[[str(item["id"]) for item in items].index(after) + 1 :] if after else items
+        has_token = rest if is_on_last_page else rest[2:]
+        return answering({"rows": rest[:2], path: rest[:2][-1]["id"] if has_token else None})(request)
+
+    return answer
+
+
+def written_ids(cluster: Any, url: str, **options: Any) -> list[int]:
+    return sorted(json.loads(value)["id"] for value in rounds(cluster, url, items="rows", **options))
+
+
+@pytest.mark.parametrize("id", ["id", None])
+@pytest.mark.parametrize("history", ["short", "long", "interrupted"])
+@pytest.mark.parametrize(
+    ("name", "path", "is_on_last_page"),
+    [("after", "token", False), ("after", "endCursor", True), ("starting_after", "rows.-1.id", True)],
+)
+def test_page_token_starts_over(cluster, monkeypatch, id, history: str, name, path, is_on_last_page) -> None:
+    monkeypatch.setattr(seen_items, "UNLISTED_MIN", 1)
+    items = [{"id": number} for number in range(1 if history == "short" else 9)]
+    working, options = after_token(items, name, path, is_on_last_page), {"id": id, "cursor": {name: path}}
+    with serving(lambda request: (500, {}, b"") if "=5" in request.target else working(request)) as server:
+        if history == "interrupted":
+            with pytest.raises(ConnectorError, match="500"):
+                written_ids(cluster, server.url, **options)
+        server.answer = working
+        for index in (0, 0, 2, 99):
+            items.insert(index, {"id": len(items)})
+            assert written_ids(cluster, server.url, **options) == list(range(len(items)))
+        assert written_ids(cluster, server.url, id="id", cursor={name: path}) == list(range(len(items)))
+
+
+@pytest.mark.parametrize("id", ["id", None])
+@pytest.mark.parametrize(
+    ("name", "path", "is_on_last_page"),
+    [
+        ("since_id", "next", True),
+        ("since_id", "next", False),
+        ("after", "cursor", True),
+        ("after", "rows.-1.id", True),
+    ],
+)
+def test_other_cursor_resumes(cluster, id, name: str, path: str, is_on_last_page: bool) -> None:
+    items = [{"id": number} for number in range(5)]
+    with serving(after_token(items, name, path, is_on_last_page)) as server:
+        for _ in range(3):
+            items.append({"id": len(items)})
+            assert written_ids(cluster, server.url, id=id, cursor={name: path}) == list(range(len(items)))
+    assert [request.target for request in server.requests].count("/") == 1
+
+
+@pytest.mark.parametrize(("id", "is_expired"), [("id", False), ("id", True), (None, False)])
+def test_stored_page_token_is_dropped_if_the_topic_has_all_ids(cluster, id, is_expired: bool) -> None:
+    items = [{"id": number} for number in (9, 0, 1, 2, 3, 4)]
+    topic = cluster.create_topic("t", partitions=2)
+    for number in range(4):
+        topic.write(b'{"id": %d, "old": true}' % number, key=b"%d" % number, partition=0)
+    if is_expired:
+        topic[0].delete_records(1)
+    with internal_producer(cluster) as producer:
+        wait_until_stable(cluster, "s")
+        producer.send("connect-offsets", b'{"after": 3}', key=key_of("s", "cursor", topic.topic_id))
+    working, options = after_token(items, "after", "next", False), {"id": id, "cursor": {"after": "next"}}
+    starts_over = bool(id) and not is_expired
+    with serving(lambda request: (500, {}, b"") if "=0" in request.target else working(request)) as server:
+        with fails_if(starts_over, "500"):
+            written_ids(cluster, server.url, **options)
+        server.answer = working
+        for _ in range(2):
+            assert written_ids(cluster, server.url, **options) == [*range(is_expired, 5), *[9] * starts_over]
+
+
+def test_misspelled_page_token_fails_once_there_is_a_second_page(cluster) -> None:
+    items = ITEMS[:2]
+    with serving(after_token(items, "after", "next_token", False)) as server:
+        assert written_ids(cluster, server.url, id="id", cursor={"after": "end"}) == [1, 2]
+        items.append(ITEMS[2])
+        with pytest.raises(ConnectorError, match="no 'end'"):
+            written_ids(cluster, server.url, id="id", cursor={"after": "end"})
+        assert written_ids(cluster, server.url, id="id", cursor={"after": "next_token"}) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("options", [{}, {"cursor": {"since": "0.id"}}, {"cursor": {"after": "next"}}])
+@pytest.mark.parametrize("stored", [None, ["open"], ["closed", "open"]])
+def test_item_that_changes_back_is_written_again(options, stored: list[str] | None) -> None:
+    position = stored and {"seen": [seen_items.digest(b'1\n"%b"' % status.encode()) for status in stored]}
+    written = []
+    with serving() as server:
+        source = connectors.http(server.url, id=["id", "status"], **options)
+        for status in ("open", "closed", "closed", "open", "open", "closed"):
+            server.answer = answering([{"id": 1, "status": status}])
+            items, position = polled(source, position)
+            written += [item["status"] for item in items]
+    assert written == ["open", "closed", "open", "closed"][bool(stored) :]
+
+
+def test_change_back_is_noticed_after_an_interrupted_poll(cluster) -> None:
+    with serving() as server:
+        for status, link in [("open", ""), ("closed", "<http://[>; rel=next"), ("open", "")]:
+            server.answer = answering([{"id": 1, "status": status}], link=link)
+            with fails_if(bool(link), "invalid URL"):
+                rounds(cluster, server.url, id=["id", "status"])
+    assert [json.loads(value)["status"] for value in values(cluster, "t")] == ["open", "closed", "open"]
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
-"""Decide whether a SQLite file continues the one at another path that has filled its topic.
+"""Decide whether a database continues the one at another path or address that has filled its topic.
 
-A moved or dated file, such as shop-2026-01-05.db, may be the same database, or another one that numbers its own
-rows from 1. The first must delete the rows that it lacks, and the second must not, so the user decides.
+A server with a new host name, or a dated file such as shop-2026-01-05.db, may be the same database, or another one that
+numbers its own rows from 1. The first must delete the rows that it lacks, and the second must not, so the user decides.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def is_same_database(replace: bool, append: bool) -> bool | None:
     return replace if replace or append else None
 
 
-def join_other_files(
+def join_other_databases(
     destination: Destination,
     topic: str,
     rows: TopicRows,
@@ -41,7 +41,7 @@ def join_other_files(
     """Prepare the first copy of a table, and return whether the topic's rows are those of other databases.
 
     Raises:
-        ConnectorError: The table repeats keys of another file, and the user has not decided.
+        ConnectorError: The table repeats keys of another database, and the user has not decided.
     """
     if is_same is False:
         return True
@@ -50,7 +50,7 @@ def join_other_files(
         other
         for other in descriptions_of(cluster, topic)
         if other.location and other.source != destination.connector and other.location[0] != location[0]
-        if is_file(other.location[0]) and is_file(location[0])
+        if other.location[1] == location[1] or (is_file(other.location[0]) and is_file(location[0]))
     ]
     if not others or destination.is_transformed:
         return False
@@ -67,8 +67,9 @@ def join_other_files(
     is_replaced = kind == TABLE and not any(rows.missing(None, keys()))
     if not is_replaced and any(key and rows.digest(key) is not None for key in keys()):
         earlier = max(other.location[0] for other in others if other.location)
+        subject, origin = (location[0], earlier) if is_file(earlier) else (location[1], "another address")
         raise ConnectorError(
-            f"{location[0]} repeats keys that topic {topic!r} has from {earlier}. If it is the same database, add "
+            f"{subject} repeats keys that topic {topic!r} has from {origin}. If it is the same database, add "
             "--replace (replace=True); if it is another, add --append (append=True)"
         )
     return True
