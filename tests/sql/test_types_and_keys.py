@@ -215,3 +215,13 @@ def test_text_event_time_is_ordered_by_its_instant(cluster, kind, query, expecte
         CREATE {kind} result AS {query};
     """)
     assert [row.n for row in cluster.sql("SELECT * FROM result ORDER BY i")] == expected
+
+
+@pytest.mark.parametrize(("key", "parameters"), [("?", ["n"]), ("?", [1]), ("'n'", []), ("n, ?", ["n"])])
+@pytest.mark.parametrize("form", ["{}", "SELECT * FROM ({})", "CREATE TABLE best AS {}"])
+def test_order_by_a_constant_is_rejected(cluster, form, key, parameters):
+    declare(cluster, "s", "n INT", b'{"n":1}', b'{"n":2}')
+    with pytest.raises(SqlError, match="a constant has no order"):
+        cluster.sql(form.format(f"SELECT n FROM s ORDER BY {key} DESC LIMIT 1"), *parameters)
+    query = "SELECT n FROM s ORDER BY CASE WHEN ? = 'n' THEN n END DESC"
+    assert [row.n for row in cluster.sql(query, "n")] == [2, 1]

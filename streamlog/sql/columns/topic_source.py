@@ -190,6 +190,7 @@ class TopicSource:
         self.event_time = event_time
         self.cluster = cluster
         self._make_consumer = make_consumer
+        self._after_poll: Callable[[], None] | None = None
         self._nonce = nonce
         self.is_declared = layout is not None
         """Whether the column types were declared rather than inferred."""
@@ -743,9 +744,9 @@ class TopicSource:
         """Create a consumer that reads committed records up to the current end."""
         return keep_resent_copies(self._make_consumer(stop_at_end=True))  # a query can ask for them
 
-    def read_with(self, make_consumer: Callable[..., Consumer]) -> None:
-        """Replace the consumer factory, so that the caller can track and close the consumers."""
-        self._make_consumer = make_consumer
+    def read_with(self, make_consumer: Callable[..., Consumer], after_poll: Callable[[], None]) -> None:
+        """Replace the consumer factory, so that the caller can track and close the consumers, and watch their polls."""
+        self._make_consumer, self._after_poll = make_consumer, after_poll
 
     def blocks(
         self, names: Sequence[str], follows: bool = False, read: Read | None = None
@@ -858,6 +859,8 @@ class TopicSource:
             while not consumer.at_end:
                 check_cancelled()
                 parts = consumer.poll_columns(max_records=count, fields={*fields, COPY_HEADERS})
+                if self._after_poll is not None:
+                    self._after_poll()
                 yield from parts
                 if added is not None:
                     added.assign(bool(parts))

@@ -22,6 +22,7 @@ from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.common.subquery_order import check_sort_keys
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.prepared_lookups import PreparedLookup
@@ -82,6 +83,7 @@ class PreparedQueries:
             ready = self._kept[kind].pop()
         except LookupError:
             ready = None
+            check_sort_keys(text, query)
         if ready is None and not _has_one_source(query):
             return ask(self._context, text, query, parameters)
         if not isinstance(ready, _Ready) or not self._is_right(ready):

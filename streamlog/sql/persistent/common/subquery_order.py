@@ -1,4 +1,4 @@
-"""The check for an ORDER BY in a subquery that a persistent query would have to obey. It cannot sort all its input."""
+"""The checks for an ORDER BY that would have no effect. A persistent query cannot sort all its input."""
 
 from __future__ import annotations
 
@@ -8,8 +8,23 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import own_parts_of, parts_of
 
 
+def check_sort_keys(text: str, statement: syntax.Query) -> None:
+    """Raise SqlError if a query is ordered by a parameter or a string, which looks like the choice of a column."""
+    for query in parts_of(statement):
+        for item in query.order_by if isinstance(query, syntax.Query) else ():
+            key = item.expression
+            if isinstance(key, syntax.Parameter) or (
+                isinstance(key, syntax.Literal) and isinstance(key.value, str)
+            ):
+                message = (
+                    "a constant has no order; write the name or position of a column in the statement itself"
+                )
+                raise error_at(text, key.at, key.width, message)
+
+
 def check_subquery_order(text: str, statement: syntax.Query) -> None:
     """Raise SqlError if a function that depends on the order of its rows reads a sorted subquery."""
+    check_sort_keys(text, statement)
     for query in parts_of(statement):
         if isinstance(query, syntax.Query) and (order := _order_of_input(query)) is not None:
             for call in own_parts_of(query):

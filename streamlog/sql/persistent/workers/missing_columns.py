@@ -1,4 +1,4 @@
-"""Stop a persistent query when an imported table loses a column that it uses."""
+"""Stop a query when an imported table, or the view that a push query follows, loses a column that it uses."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from streamlog.files.source_tables import UNAVAILABLE
 from streamlog.sql import syntax
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.planner import query_of
+from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.values.descriptions import TABLE
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.record import Record
+    from streamlog.sql.context import Context
+    from streamlog.sql.functions.types import SqlType
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 
@@ -81,6 +83,40 @@ class MissingColumns:
             return row
         path = dict(row.headers).get("file")  # a table that has only strings has no type header
         return row if path is None or path.lower().endswith((b".csv", b".tsv")) else None
+
+
+class ViewColumns:
+    """The columns that a push query uses of the results of persistent queries, which an edit can take away."""
+
+    def __init__(self, context: Context, query: syntax.Query) -> None:
+        self._context = context
+        has_star = any(
+            isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star)
+            for part in parts_of(query)
+        )
+        self._used: dict[str, dict[str, SqlType]] = {}
+        for source in sources_of(query):
+            entry = None if source.is_topic else context.catalogue.find(source.name)
+            if entry is not None and entry.create and entry.query:
+                types = entry.declared.columns or {}
+                names = types if has_star else _used_fields(query, source.name, types)
+                self._used[entry.name] = {name: types[name] for name in names}
+        self._checked_end = -1
+
+    def check(self) -> None:
+        """Raise SqlError if records that were just read may lack a column. An edit is recorded before its records."""
+        catalogue = self._context.catalogue
+        if not self._used or (end := catalogue.end) == self._checked_end:
+            return
+        for view, used in self._used.items():
+            self._context.catch_up_queries.await_edit(view)
+            if (entry := catalogue.find(view)) is None or entry.create is None:
+                continue
+            types = {name.upper(): str(type) for name, type in (entry.declared.columns or {}).items()}
+            for name, type in used.items():
+                if types.get(name.upper()) != str(type):
+                    raise SqlError(f"{view} no longer has the column {name} {type}; run the push query again")
+        self._checked_end = end
 
 
 def _used_fields(query: syntax.Query, topic: str, fields: Iterable[str]) -> set[str]:

@@ -44,6 +44,7 @@ from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
+from streamlog.sql.persistent.workers.missing_columns import ViewColumns
 from streamlog.sql.typedefs import Column, Parameters
 from streamlog.streams.for_sql.programs import Hooks
 from streamlog.streams.for_sql.running import OUTPUT, opened
@@ -176,12 +177,13 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
     """
     names = [source.name for source in sources_of(query)]
     is_read_only = context.workers.is_read_only
+    views = ViewColumns(context, query)
     persistent: Continuous | None = None
     follows: Callable[[PushConsumers], Generator[Row, None, None]]
     if _needs_application(query):
         persistent = _validated(context, text, query, parameters)
         columns = persistent.names
-        follows = partial(_computed_rows, context, persistent)
+        follows = partial(_computed_rows, context, persistent, views)
     else:
         source, is_table = context.planner.table(text, query.source)
         traits = context.planner.traits()
@@ -194,7 +196,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         )
 
         def follows(following: PushConsumers) -> Generator[Row, None, None]:
-            source.read_with(following.consumer)
+            source.read_with(following.consumer, views.check)
             following.nulls.is_strict = not source.is_ksqldb
             with marking_zones(traits.result.has_times), closing(plain()) as blocks:
                 for block in blocks:
@@ -212,7 +214,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
 
     if persistent is None or not persistent.is_table:
         return Changes(columns, partial(started, follows), context.cluster)
-    updates = partial(started, partial(_computed, context, persistent))
+    updates = partial(started, partial(_computed, context, persistent, views))
     return Changes(
         columns, partial(started, follows), context.cluster, updates, _key_columns(context, persistent)
     )
@@ -262,14 +264,14 @@ def _target(persistent: Continuous) -> Declaration:
 
 
 def _computed_rows(
-    context: Context, persistent: Continuous, following: PushConsumers
+    context: Context, persistent: Continuous, views: ViewColumns, following: PushConsumers
 ) -> Generator[Row, None, None]:
-    with closing(_computed(context, persistent, following)) as updates:
+    with closing(_computed(context, persistent, views, following)) as updates:
         yield from (row for _, row in updates if row is not None)
 
 
 def _computed(
-    context: Context, persistent: Continuous, following: PushConsumers
+    context: Context, persistent: Continuous, views: ViewColumns, following: PushConsumers
 ) -> Generator[Update, None, None]:
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
@@ -302,6 +304,7 @@ def _computed(
             yielded: set[bytes | None] = set()
             """For DISTINCT, the keys of the rows that have been yielded and not deleted since."""
             for _ in parts:
+                views.check()
                 with collecting(faults.nulls):
                     _run(engine, following)
                 if uses_offsets and copying.has_other_offsets():

@@ -174,3 +174,23 @@ def test_rebuild_waits_for_the_session_of_a_killed_one(cluster):
             edit.result(0.5)
         member.close()
         assert edit.result().message.startswith("rebuilt")
+
+
+@pytest.mark.parametrize(
+    "new", [RENAMED, RENAMED.replace("GROUP", "WHERE ms > 1 GROUP")], ids=["renamed", "rebuilt"]
+)
+@pytest.mark.parametrize(
+    ("push", "is_affected"),
+    [("* FROM v", True), ("SUM(n) FROM v", True), ("page FROM v WHERE n > 0", True), ("page FROM v", False)],
+)
+def test_push_query_fails_if_its_view_loses_a_column(cluster, new, push, is_affected):
+    changes = iter(cluster.sql(f"SELECT {push} EMIT CHANGES"))
+    next(changes)
+    cluster.sql(f"{REPLACE}{new}; INSERT INTO clicks VALUES ('a', 'last', 5)")
+    last = (row for row in changes if row[0] in ("last", None, 0))
+    if is_affected:
+        with pytest.raises(SqlError, match="no longer has the column n"):
+            next(last)
+    else:
+        assert next(last).page == "last"
+    changes.close()
