@@ -407,7 +407,9 @@ class TableSource(Source):
         key_types = {name: table.types[name] for name in table.keys}
         rows = described_rows(key_types, is_object=not is_by_id, is_unique=True, location=location)
         if has_keys and not table.keys:
-            return msgspec.structs.replace(rows, key=descriptions.TEXT, kind=descriptions.TABLE)
+            return msgspec.structs.replace(
+                rows, key=descriptions.TEXT, kind=descriptions.TABLE, has_versions=True
+            )
         return rows
 
     def _excluded_names(

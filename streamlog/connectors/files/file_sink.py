@@ -138,6 +138,7 @@ class BucketSink(LakeSink):
     ) -> None:
         self._keyed_by_fields: set[str] = set()
         super().__init__(store_at(url), _WholeFiles(named, self._keyed_by_fields), append=append)
+        self.has_header = named.name in _SEPARATORS
         self._url, self._named, self._plain = url, named, named._replace(name=plain, compression="")
         self._has_named_format = has_named_format
 
@@ -161,7 +162,6 @@ class _WholeFiles:
     def __init__(self, format: OutputFormat, keyed_by_fields: set[str]) -> None:
         self.suffix = f".{format.name}{format.compression}"
         self.reads = _reads(format)
-        self.has_header = format.name in _SEPARATORS
         self._format = format
         self._keyed_by_fields = keyed_by_fields
 
@@ -194,8 +194,8 @@ class FileSink(Sink):
 
     def prepare(self, connector: str, written: Written) -> None:
         self._connector = connector
-        if not os.path.isdir(folder := os.path.dirname(self._output.path) or "."):
-            raise OutputChangedError(f"there is no directory {folder}; create it")
+        if not os.path.isdir(os.path.dirname(self._output.path) or "."):
+            raise OutputChangedError(f"the directory of {self._output.path} does not exist; create it")
         self._output.positions()
         if self._format != self._named:
             _check_format(self._output.path, self._format.name, self._named, self._has_named_format)

@@ -115,7 +115,7 @@ def test_earlier_file_with_the_same_separator_settles_the_decimal_mark(cli, firs
 def test_missing_directory_of_an_export_is_not_retried(cli):
     cli("produce", "t", stdin=b"{}\n")
     result = cli("connect", "t", "./missing/o.csv")
-    assert result.code == 1 and "no directory ./missing" in result.err and "retry" not in result.err
+    assert result.code == 1 and "directory of ./missing/o.csv" in result.err and "retry" not in result.err
 
 
 def test_export_of_an_empty_table_has_its_header(cli):

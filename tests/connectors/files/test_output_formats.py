@@ -17,6 +17,7 @@ from streamlog.connectors.files.output_file import OutputChangedError
 from streamlog.connectors.files.stores import Folder
 from streamlog.errors import ConfigError, DamagedFileError
 from tests.connectors.files.sink_writes import crash, write
+from tests.laws.logs import LAYOUTS, records_of
 
 ROWS = [b'{"n":1,"s":"=1"}', b'{"n":2,"s":"a\\tb"}', b'{"n":3,"s":null}']
 TSV = b'n\ts\n1\t\'=1\n2\t"a\tb"\n3\t\n'
@@ -108,3 +109,17 @@ def test_name_of_another_format_needs_the_format(tmp_path, name) -> None:
     with pytest.raises(ConfigError, match="pass format="):
         connectors.file(tmp_path / name)
     connectors.file(tmp_path / name, "jsonl")
+
+
+def test_csv_files_in_a_bucket_have_the_columns_of_a_later_log_layout(cluster, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(file_sink, "store_at", lambda _: Folder(str(tmp_path)))
+    cluster.create_topic("t", partitions=2)
+    with cluster.producer() as producer:
+        for partition, (layout, count) in enumerate([("python", 1_100), ("access", 3)]):
+            for key, line, headers in records_of(layout, LAYOUTS[layout], count):
+                producer.send("t", line, key, headers=headers, partition=partition)
+    with connectors.Worker(cluster) as worker:
+        worker.sink("export", connectors.file("s3://b/a.csv"), "t", parse_logs=True)
+        worker.run(stop_at_end=True)
+    headers = [set(path.read_text().splitlines()[0].split(",")) for path in tmp_path.glob("t-*")]
+    assert len(headers) == 2 and all(names >= {"level", "status"} for names in headers)
