@@ -159,7 +159,7 @@ class ItemIds:
         return is_new
 
     def _note_repeats(self) -> None:
-        """Stop describing a table. If the topic has been one, its records may be versions, so SQL must be told."""
+        """Stop describing a table. The records of a former table may be versions, so SQL still checks them."""
         if not self._has_repeats and self._destination is not None and self._rows is not None:
             rows = replace(self._rows, kind=None, has_versions=self._was_table, key_use=REPEATED)
             self._destination.describe(self._destination.topic, rows)
