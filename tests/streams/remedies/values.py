@@ -38,6 +38,19 @@ def key_class_changed(shop, way):
     assert counts == Counter(row["n"] for _, row, _ in shop.remaining)
 
 
+@follows("key is not None, with_key=True) before `to`")
+def group_of_none_in_a_declared_table(shop):
+    send(shop.cluster, "stock", [("a", {"shelf": None}), ("b", {"shelf": "top"})])
+    out = shop.cluster.declare_topic("shelves", key=str, value=int, table=True, partitions=2)
+
+    def counts(app):
+        return app.stream("stock", key="str", value="json").group_by(col.shelf).count("counts")
+
+    shop.error(shop.run, lambda app, _: counts(app).to(out))
+    shop.run(lambda app, _: counts(app).filter(lambda key, _: key is not None, with_key=True).to(out))
+    assert dict(out.items()) == {"top": 1}
+
+
 @follows("a row of a table needs a key")
 def table_without_keys(shop):
     send(shop.cluster, "stock", [(None, {"id": "a"})])
