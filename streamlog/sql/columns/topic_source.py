@@ -131,6 +131,8 @@ class TopicLayout(msgspec.Struct):
 class TopicSource:
     """A topic as the input of a query."""
 
+    _after_poll: Callable[[], None] | None = None
+
     def __init__(
         self,
         make_consumer: Callable[..., Consumer],
@@ -190,7 +192,6 @@ class TopicSource:
         self.event_time = event_time
         self.cluster = cluster
         self._make_consumer = make_consumer
-        self._after_poll: Callable[[], None] | None = None
         self._nonce = nonce
         self.is_declared = layout is not None
         """Whether the column types were declared rather than inferred."""

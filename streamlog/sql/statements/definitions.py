@@ -38,7 +38,6 @@ from streamlog.sql.persistent.catalogue.stored_traits import result_traits
 from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
 from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
-from streamlog.sql.persistent.edits.stream_history import describe_gap
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -187,8 +186,6 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     context.set_policy(text, made, entry, policy)
     if before is None:
         entry.has_earlier_rows = check_leftovers(context, text, made, entry, decision)
-        if decision.on_change != "accept" and (gap := describe_gap(context, entry)):
-            raise error_at(text, made.at, made.width, gap)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)

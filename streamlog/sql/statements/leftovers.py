@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.edits.stream_history import describe_gap
 from streamlog.streams.for_sql.deployment import ACCEPT, count_records, latest_rows
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ def check_leftovers(
     context: Context, text: str, node: syntax.Node, entry: CatalogueEntry, decision: Decision
 ) -> bool:
     """Raise SqlError if a new query's result would differ from its SELECT. Return whether it keeps earlier rows."""
+    if entry.into is None and decision.on_change != ACCEPT and (gap := describe_gap(context, entry)):
+        raise error_at(text, node.at, node.width, gap)
     read = {tp.topic for tp in context.cluster.consumer_group(entry.name).offsets()}
     rows = _earlier_rows(context, entry)
     if not (read or rows) or context.catalogue.find(entry.name) is not None:

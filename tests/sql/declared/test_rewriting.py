@@ -54,7 +54,9 @@ def test_stored_query_keeps_its_order_when_its_source_is_replaced(cluster):
     cluster.sql("CREATE TABLE longest AS SELECT name, MAX(wait) AS wait FROM waits GROUP BY name")
     cluster.sql.run(stop_at_end=True)
     cluster.sql("PAUSE longest")
-    cluster.sql("CREATE OR REPLACE STREAM waits AS SELECT name, TRIM(wait) AS wait FROM trips")
+    cluster.sql(
+        "CREATE OR REPLACE STREAM waits WITH (on_change='accept') AS SELECT name, TRIM(wait) AS wait FROM trips"
+    )
     cluster.sql("INSERT INTO waits (name, wait) VALUES ('a', 'P10D')")
     cluster.sql("RESUME longest")
     assert cluster.sql("SELECT wait FROM longest")[0].wait == timedelta(days=10)

@@ -13,7 +13,7 @@ from streamlog.sql.persistent.workers import catch_up
 from streamlog.sql.pull.pull_query import PullQuery
 from streamlog.streams.deployment import changelog_swap, publishing
 from streamlog.streams.running import reset
-from tests.sql.persistent.workers.test_several_clients import open_clients, rows, states
+from tests.sql.persistent.workers.clients import open_clients, rows, states
 from tests.streams.scenes import expire
 from tests.support.waiting import until
 

@@ -7,37 +7,19 @@ import subprocess
 import sys
 import threading
 from contextlib import ExitStack, suppress
-from types import SimpleNamespace
 
 import pytest
 
-import streamlog
 from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessingError
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.sql.persistent.workers import catch_up, worker
 from streamlog.sql.persistent.workers.query_group import QueryGroup
-from tests.support.sharing import open_guest
+from tests.sql.persistent.workers.clients import open_clients, rows, states
 from tests.support.waiting import until
 
 COUNT = "TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
 SLOW = "STREAM slow AS SELECT id, ms FROM clicks WHERE ms > "
-CLICKS = "CREATE STREAM clicks (id STRING KEY, page STRING, ms INT) WITH (partitions=2)"
 SECONDS = 60
-
-
-def open_clients(stack, path, kind):
-    owner = stack.enter_context(streamlog.open(path, sync="off", shared=kind == "guests"))
-    owner.sql(CLICKS)
-    if kind == "guests":
-        service, other = [stack.enter_context(open_guest(path)) for _ in "ab"]
-    elif kind == "kafka":
-        pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
-        url = f"kafka://{stack.enter_context(owner.listen()).bootstrap_servers}"
-        service, other = [stack.enter_context(streamlog.connect(url, client_id=name)) for name in "ab"]
-    else:
-        service, other = [stack.enter_context(streamlog.open(path, sync="off")) for _ in "ab"]
-    reader = stack.enter_context(streamlog.open(path, mode="r"))
-    return SimpleNamespace(owner=owner, service=service, other=other, reader=reader)
 
 
 @pytest.fixture(params=["directory", "guests", "kafka"])
@@ -50,14 +32,6 @@ def clients(request, tmp_path):
 def local(tmp_path):
     with ExitStack() as stack:
         yield open_clients(stack, tmp_path, "directory")
-
-
-def rows(cluster, query):
-    return sorted(tuple(row) for row in cluster.sql(query))
-
-
-def states(cluster):
-    return [row.state for row in cluster.sql("SHOW QUERIES")]
 
 
 def click(cluster, *pages, ms=5):
