@@ -25,7 +25,7 @@ def blocks() -> tuple[str, str, str, str]:
     """Return the server command, its output, the worker program and the sender program."""
     chapter = PAGE.read_text().partition("\n## Processes on other machines\n")[2].partition("\n## ")[0]
     console, worker, sender = [part.partition("\n")[2] for part in chapter.split("```")[1::2]]
-    command, printed = console.splitlines()
+    command, printed, *_ = console.splitlines()  # the rest is on stderr
     return command.removeprefix("$ "), printed, worker, sender
 
 
