@@ -75,6 +75,13 @@ def test_columns_keep_their_types(cluster, url, options):
     ]
 
 
+def test_table_with_one_column_does_not_decide_the_columns_of_the_next(cluster, url):
+    run(url, "CREATE TABLE carts (id INT PRIMARY KEY)", "CREATE TABLE users (id INT PRIMARY KEY, name TEXT)")
+    run(url, "INSERT INTO carts VALUES (1)", "INSERT INTO users VALUES (1, 'ann')")
+    assert load(cluster, url, table="*") == 2
+    assert [record.value for record in cluster.topic("t.users").read()] == [b'{"id":1,"name":"ann"}']
+
+
 def test_all_tables_get_topics_and_a_deleted_one_is_refilled(cluster, url):
     run(url, 'CREATE TABLE "Order Details" ("No" INT PRIMARY KEY)', "CREATE TABLE unused (n INT)")
     run(url, 'INSERT INTO "Order Details" VALUES (1)')
