@@ -312,7 +312,7 @@ def _copy(
         else:
             worker.end()
         try:
-            _wait(cluster, worker, interrupts, terminal)
+            _wait(cluster, worker, interrupts, terminal, arguments.follow)
             if interrupts.requested is not None:
                 terminal.note(
                     "streamlog: stopping after the current batch; press Ctrl-C again to stop immediately"
@@ -365,7 +365,9 @@ def _note_growing_files(ends: list[Any], terminal: Terminal) -> None:
         terminal.note(f"streamlog: {GROWING_MESSAGE % path}")
 
 
-def _wait(cluster: Cluster, worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
+def _wait(
+    cluster: Cluster, worker: Worker, interrupts: Interrupts, terminal: Terminal, follows: bool
+) -> None:
     done = 0
     names = {name for status in worker.status() for name in status.topics}
     topics = FollowedTopics(cluster, names)
@@ -378,9 +380,8 @@ def _wait(cluster: Cluster, worker: Worker, interrupts: Interrupts, terminal: Te
             done = copied
             for name, failure in worker.failures.items():
                 if name not in reported:  # warn now, because the other connectors may run for a long time
-                    terminal.warn(
-                        f"streamlog: {failure}. Run `streamlog connect restart {name}` to restart it"
-                    )
+                    advice = f". Run `streamlog connect restart {name}` to restart it" if follows else ""
+                    terminal.warn(f"streamlog: {failure}{advice}")
                     reported.add(name)
 
 
