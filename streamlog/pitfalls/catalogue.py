@@ -131,7 +131,7 @@ _DECLARED: Final = (
     Pitfall(
         "sink-topic-restored",
         "A sink's target has records that its topic has lost, usually in a restore.",
-        "Check the target: it keeps the lost records, and may receive older ones twice.",
+        "Rebuild the target: it keeps the lost changes, and may receive older records twice.",
     ),
     Pitfall(
         "input-skipped",
