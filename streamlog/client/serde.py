@@ -39,6 +39,7 @@ from streamlog.values.foreign_types import (
     storing_defaults,
     union_members,
 )
+from streamlog.values.keys import NULL_KEY
 from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_model, model_decoder
 from streamlog.values.text_classes import text_class_name
 
@@ -668,8 +669,10 @@ def serialization_error(option: str, name: str, value: object, reason: object) -
 
 def deserialization_error(option: str, name: str, data: bytes, reason: Exception) -> DeserializationError:
     """Create the error for data that the serde called `name` has rejected."""
+    is_none = option.startswith("key") and data[:2] in (NULL_KEY, NULL_KEY + b"@")
+    hint = ". It is the key of the group of None or NULL: read the keys as bytes, or filter that group out"
     return DeserializationError(
-        f"{option} {name} cannot deserialize {len(data)} bytes {_shown(data)}: {reason}",
+        f"{option} {name} cannot deserialize {len(data)} bytes {_shown(data)}: {reason}{hint * is_none}",
         option=option,
         serde=name,
         given=_shown(data),

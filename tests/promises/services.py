@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from streamlog import Cluster, Streams, connectors
-from streamlog.streams import col, session, sliding, tumbling
+from streamlog.streams import col, count, session, sliding, sum_, tumbling
 from tests.promises.archives import START_MS, open_after
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=timezone.utc)
@@ -36,6 +36,19 @@ BY_WEIGHT = {
         .join(orders.filter(col.coupon == "new").rekey(col.weight), lambda *_: 2, within="1h")
     ),
 }
+BY_COUPON = {
+    "aggregate": lambda rows: rows.group_by(col.coupon).aggregate("s", n=count(), kg=sum_(col.weight)),
+    "top": lambda rows: rows.group_by(col.coupon).top(5, by=col.weight, store="s"),
+    "filtered": lambda rows: rows.filter(col.weight > 0).group_by(col.coupon).count("s"),
+    "function": lambda rows: rows.group_by(lambda order: order.coupon).count("s"),
+    "ranked": lambda rows: rows.group_by(lambda order: order.coupon).top(5, by=col.weight, store="s"),
+    "reduce": lambda rows: (
+        rows.map(lambda order: [order.coupon, 1])
+        .group_by(col[0])
+        .reduce(lambda a, b: [a[0], a[1] + b[1]], "s", lambda a, b: [a[0], a[1] - b[1]])
+    ),
+    "complete": lambda rows: rows.group_by(col.coupon).count("s"),
+}
 
 
 @dataclass
@@ -47,6 +60,12 @@ class Order:
 
 def orders(cluster: Cluster) -> Any:
     return cluster.declare_topic("orders", key=str, value=Order, partitions=2)
+
+
+def carts(cluster: Cluster, kind: str = "") -> Any:
+    """Declare the table that an application of `BY_COUPON` reads. All rows of one of them have coupons."""
+    name = "full-carts" if kind == "complete" else "carts"
+    return cluster.declare_topic(name, key=int, value=Order, table=True, partitions=2)
 
 
 def sessions(cluster: Cluster) -> Any:
@@ -106,6 +125,12 @@ def weights(cluster: Cluster, kind: str) -> Streams:
     return app
 
 
+def by_coupon(cluster: Cluster, kind: str) -> Streams:
+    app = Streams(cluster, kind)
+    BY_COUPON[kind](app.table(carts(cluster, kind))).to(kind)
+    return app
+
+
 def logins(cluster: Cluster) -> Streams:
     app = Streams(cluster, "logins")
     app.table(sessions(cluster)).group_by(lambda _: "all").count("counts").to("logins")
@@ -137,6 +162,11 @@ def start_services() -> None:
         apps = [coupons(cluster, False), coupons(cluster, True), logins(cluster)]
         for app in (*apps, *(weights(cluster, kind) for kind in BY_WEIGHT)):
             app.run(stop_at_end=True)
+        for key in range(4):
+            carts(cluster).write(Order(None), key=key)
+            carts(cluster, "complete").write(Order("old"), key=key)
+        for kind in BY_COUPON:
+            by_coupon(cluster, kind).run(stop_at_end=True)
         app = pairs(cluster)
         for second in 0, 100, 150:  # Each run writes a block of its own.
             send(cluster, "left", second)

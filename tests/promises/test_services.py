@@ -6,6 +6,7 @@ import csv
 import json
 import time
 from datetime import datetime
+from operator import itemgetter
 from pathlib import Path
 
 import msgspec
@@ -124,6 +125,40 @@ def test_rebuild_adds_the_earlier_records_to_the_group_of_none(cluster):
     app.reset("counts")
     assert dict(app.store("counts").items()) == {None: 2, "old": 1}
     assert latest(cluster, "plain") == {b"\xff": 2, b"old": 1}
+
+
+def group_sizes(cluster, kind):
+    """Run an application of `BY_COUPON`, and return the number of rows in each group of its output."""
+    services.by_coupon(cluster, kind).run(stop_at_end=True)
+    size = {"aggregate": itemgetter("n"), "top": len, "ranked": len, "reduce": itemgetter(1)}.get(kind, int)
+    return {key: size(value) for key, value in latest(cluster, kind).items()}
+
+
+@pytest.mark.parametrize("kind", services.BY_COUPON)
+def test_group_of_none_has_all_rows_of_a_table_or_is_omitted_until_a_rebuild(cluster, kind):
+    carts = services.carts(cluster, kind)
+    for key in range(3):
+        carts.write(Order("new"), key=key)
+    for key in (3, 10, 11) if kind == "complete" else (10, 11):
+        carts.write(Order(None), key=key)
+    omits = kind in ("function", "ranked", "reduce")
+    assert group_sizes(cluster, kind).get(b"\xff") == (None if omits else 3)
+    carts.write(Order("new"), key=10)
+    assert group_sizes(cluster, kind).get(b"\xff") == (None if omits else 2)
+    if omits:
+        services.by_coupon(cluster, kind).reset("s")
+    carts.write(Order("new"), key=3)
+    found = group_sizes(cluster, kind)
+    assert (found[b"\xff"], found[b"new"]) == (1, 5)
+
+
+def test_renamed_store_still_omits_the_group_of_none(cluster):
+    for key in range(2):
+        app = Streams(cluster, "function")
+        app.table(services.carts(cluster)).group_by(lambda order: order.coupon).count("renamed")
+        services.carts(cluster).write(Order("new"), key=key)
+        app.run(stop_at_end=True)
+        assert dict(app.store("renamed").items()) == {"new": key + 1}
 
 
 @pytest.mark.parametrize("view", ["copied", "newest"])

@@ -75,7 +75,13 @@ class RowEntry(msgspec.Struct, gc=False):
         """Return the kind that the key's schema gives this key column. A transform may have replaced the key."""
         name, value = (column, self.key.get(column)) if isinstance(self.key, dict) else ("", self.key)
         kind = key_schema(self.record).types.get(name, "text")
-        return "text" if kind == "integer" and type(as_integer(value)) is not int else kind
+        is_text = kind == "integer" and type(as_integer(value)) is not int and not self.is_none_group
+        return "text" if is_text else kind
+
+    @property
+    def is_none_group(self) -> bool:
+        """Whether the entry is an application's group of None, whose key is NULL."""
+        return isinstance(self.key, str) and self.key[:4] == r"\xff" and key_schema(self.record).is_none
 
     @property
     def is_event(self) -> bool:

@@ -38,6 +38,10 @@ _DELETING: Final = (
     "To delete rows, set key= to a unique column that holds the record key. If the keys are the row numbers of "
     "files, import those with `--key` into a new topic and table"
 )
+_NONE_GROUP: Final = (
+    "the group of None has no value for a primary key. To leave it out, put .filter(lambda key, _: key is not None, "
+    "with_key=True) before the application's `to`, and skip the records that it has already written"
+)
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]{1,100}\s*")
 
 
@@ -75,6 +79,8 @@ class RowIdentity:
         doubts: list[tuple[RowEntry, Fields, Fields]] = []
         errors: dict[int, Exception] = {}
         for entry in entries:
+            if entry.fields is None and entry.is_none_group:  # no row has its key
+                continue
             try:
                 if not (target.keys or entry.fields is not None or entry.truncates):
                     raise ValueError(f"the record is a tombstone, but {missing_key(target)}")
@@ -299,7 +305,7 @@ def key_fields(target: Target, entry: RowEntry) -> Fields:
         if not key or not fields.keys().isdisjoint(target.keys):
             return {name: fields[name] for name in target.keys if name in fields}
         key = json_text(key)
-    if key is None or len(target.keys) != 1:
+    if key is None or len(target.keys) != 1 or entry.is_none_group:
         return {}
     [name] = target.keys
     return target.binary_key(entry.record) or {
@@ -323,6 +329,8 @@ def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:
         elif key.get(name) not in (None, row[name]):
             differing[name] = key[name]
     if missing := ", ".join(name for name in target.keys if row[name] is None):
+        if entry.is_none_group:
+            raise ValueError(_NONE_GROUP)
         raise ValueError(f"the record has no value for {missing}, which identifies {target.rows_name}")
     return differing
 

@@ -196,7 +196,7 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
         """Return the window or the event's key, for the columns that the sink has created for them."""
         fields: Fields = key_schema(entry.record).window(entry.record.key, entry.fields or ())
         if (name := self.event_key) and entry.is_event:
-            fields[name] = key = to_text(entry.key)
+            fields[name] = key = None if entry.is_none_group else to_text(entry.key)
             if name == KEY and hides_key(entry.fields or {}, key):
                 raise ValueError(
                     f"the column {KEY!r} is for the record key; rename the field with transform="

@@ -577,7 +577,8 @@ def _key_columns(
     columns: dict[str, list[Any]] = defaultdict(lambda: [None] * len(records), {name: keys})
     if form != BASE64 and any(key_schema(record).is_described for record in examples(records)):
         for at, schema in enumerate(map(key_schema, records)):
-            keys[at] = converter(schema.types.get("", "string"))(keys[at])
+            is_null = form == TEXT and schema.windowed and records[at].key[:2] == NULL_KEY + b"@"
+            keys[at] = None if is_null else converter(schema.types.get("", "string"))(keys[at])
             for bound, time in schema.window(records[at].key, fields.columns).items():
                 columns[bound][at] = time
     for at in fields.rows_with(name):

@@ -22,6 +22,7 @@ from streamlog.connectors.running.schema_headers import (
     KeySchema,
     KeyVersions,
     ValueSchema,
+    with_key_schema,
     with_key_versions,
 )
 from streamlog.errors import DeserializationError
@@ -32,6 +33,7 @@ from streamlog.record import Headers, Record
 from streamlog.values.described_values import UNDECODABLE, decoder_of, defaults_of, split_window
 from streamlog.values.descriptions import EVENTS, Description, Encoding
 from streamlog.values.json_classes import check_json
+from streamlog.values.keys import NULL_KEY
 from streamlog.values.numbers import DECODER, ENCODER, PRECISION_MAX
 from streamlog.values.shapes import TypeShape, unexpected
 from streamlog.values.times import date_of, timestamp_of
@@ -119,6 +121,9 @@ class DescribedRecords:
 
     def _with_key(self, record: Record) -> Record:
         key = plain = record.key if self._key.window_ms is None else split_window(record.key, self._key)[0]
+        if plain == NULL_KEY and not self.description.is_declared:
+            record = msgspec.structs.replace(record, headers=record.headers + self._key_headers)
+            return with_key_schema(record, is_none=True) if self._key.format == "computed" else record
         if self._decode_key is not None:
             value = self._decode_key(plain)
             if self.description.is_declared:

@@ -60,6 +60,8 @@ class KeySchema(msgspec.Struct, frozen=True):
     """Whether it comes from `declare_topic`."""
     is_described: bool = True
     """Whether this comes from the topic's description, and not from a registered schema."""
+    is_none: bool = False
+    """Whether the key is that of an application's group of None."""
 
     def window(self, key: bytes, fields: Iterable[str]) -> dict[str, datetime]:
         """Return the `WINDOW` columns of a key, if it has a window, except those that the value has as fields."""

@@ -77,7 +77,8 @@ def known_manifest(parts: Parts, facts: Facts) -> Manifest:
             name: replace(store, signature=signatures.get(name, store.signature))
             for name, store in manifest.stores.items()
         }
-        return replace(manifest, stores=stores)
+        without_none = list(stores) if manifest.without_none is None else manifest.without_none
+        return replace(manifest, stores=stores, without_none=without_none)
     inputs = {}
     for topic in {tp.topic for tp in facts.committed} & parts.inputs:
         now = facts.topics[topic].as_input()
@@ -87,9 +88,8 @@ def known_manifest(parts: Parts, facts: Facts) -> Manifest:
             if (topic, number) not in facts.committed
         }
         inputs[topic] = replace(now, first_offsets=unread)
-    return Manifest(
-        inputs, moves={topic: text for topic, text in parts.moves.items() if topic in facts.topics}
-    )
+    moves = {topic: text for topic, text in parts.moves.items() if topic in facts.topics}
+    return Manifest(inputs, moves=moves, without_none=[])
 
 
 def next_manifest(parts: Parts, facts: Facts) -> Manifest:
@@ -129,7 +129,8 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
         others = stores.keys() - {outputs[sink].store}
         earlier_stores = tuple(name for name in known.outputs[sink].writers if name in others)
         outputs[sink] = replace(outputs[sink], earlier_stores=earlier_stores)
-    return Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials, known.upgraded)
+    manifest = Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials, known.upgraded)
+    return replace(manifest, without_none=list(filter(facts.has_changelog, known.without_none or ())))
 
 
 def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:

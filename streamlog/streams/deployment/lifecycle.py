@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
+from streamlog.streams.deployment.none_groups import has_had_none, table_groupings
 from streamlog.streams.deployment.old_forms import with_decimals, with_manifest
 from streamlog.streams.deployment.outdated_outputs import (
     delete_stale_rows,
@@ -79,6 +80,22 @@ class Deployment:
         self._history = OffsetHistory(cluster, program.name)
         """Watches the offsets of a program that has no stores topic to record them in."""
         self._has_committed = False
+        self._omit_none(known_manifest(self.parts, self.facts))
+
+    def _omit_none(self, manifest: Manifest) -> None:
+        """Tell each step that groups a table whether its store lacks the group of None."""
+        for name, grouping in table_groupings(self._program).items():
+            grouping.omits_none_in = self._name if name in (manifest.without_none or ()) else None
+
+    @cached_property
+    def _has_had_none(self) -> dict[str, bool | None]:
+        """Until the first start after 0.4.0, the result of `has_had_none` for each store that lacks that group."""
+        known = known_manifest(self.parts, self.facts)
+        return {
+            name: has_had_none(self._program, self._cluster, grouping)
+            for name, grouping in table_groupings(self._program).items()
+            if name in (known.without_none or ()) and not (known.upgraded or self.facts.members)
+        }
 
     def plan(self) -> Plan:
         """Return the findings."""
@@ -90,6 +107,10 @@ class Deployment:
         findings = [
             self._with_loss(self._with_possible_remedies(self._if_computable(each))) for each in findings
         ]
+        for name in (name for name, has_had in self._has_had_none.items() if has_had):
+            lacking = Finding(Kind.EXTENDED, name, f"store {name!r} lacks the group of None")
+            if (finding := self._if_computable(lacking)).is_safe:
+                findings.append(finding)
         computed = [each.name for each in findings if each.is_safe and each.kind in COMPUTED]
         replaced = self.replaced_moves(
             {name for store in computed for name in rebuilt_together(self.parts, store)}
@@ -252,6 +273,8 @@ class Deployment:
             note_unknown_groups(self._program, self._cluster)
         delete_stale_rows(self._program, self._cluster)
         manifest = next_manifest(self.parts, self.facts)
+        lacking = [name for name in manifest.without_none or () if self._has_had_none.get(name) is not False]
+        manifest = replace(manifest, without_none=lacking)
         for name in self.parts.stores:
             changelog = self._cluster.topic(changelog_topic(self._name, name))
             manifest.changelogs[name] = changelog.topic_id, len(changelog)
@@ -264,11 +287,13 @@ class Deployment:
             assert recorded.manifest is not None
             renamed = {change.was for change in changes.values()} - changes.keys()
             stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
-            manifest = replace(manifest, stores=stores, partials=recorded.manifest.partials)
+            partials, without_none = recorded.manifest.partials, recorded.manifest.without_none
+            manifest = replace(manifest, stores=stores, partials=partials, without_none=without_none)
         # This comes second, because it takes the states to be those of the program's aggregates.
         upgraded = upgrade_forms(self._program, self._cluster, self.parts, recorded.manifest)
         manifest = replace(manifest, upgraded=upgraded)
         self.convert_waiting_partials(manifest)
+        self._omit_none(manifest)
         entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
         for name, store in self.parts.stores.items():
             if recorded.signatures.get(name) != store.signature:

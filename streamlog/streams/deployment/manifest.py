@@ -141,6 +141,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The topic IDs of the changelogs whose entries are known to have none of the forms in `old_forms`."""
     accepted: list[str] = []
     """Until the next start, the stores that may lack earlier records, and the inputs whose loss a reset ignores."""
+    without_none: list[str] | None = None
+    """The stores that date from 0.4.0 and may lack a group for None (see `none_groups.py`). None stands for all."""
 
     @property
     def active(self) -> dict[str, StorePart]:

@@ -209,7 +209,7 @@ def with_manifest(program: ProgramBuilder, cluster: Cluster, parts: Parts, facts
     names = [name for name in {**signatures, **parts.stores} if facts.has_changelog(name)]
     if facts.recorded.manifest is not None or not names:
         return facts
-    manifest = known_manifest(parts, facts)
+    manifest = replace(known_manifest(parts, facts), without_none=names)
     mixed = _mixed_stores(program, facts.written)
     for name in names:
         store = parts.stores.get(name) or StorePart("", is_generated=True)

@@ -88,7 +88,11 @@ def upgrade(
                 waiting = EarlierPartials([part.high_watermark for part in move], change.rearrangement)
                 partials[move.topic_id] = [*partials.get(move.topic_id, ()), waiting]
         stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
-        entries[MANIFEST] = msgspec.json.encode(replace(manifest, stores=stores, partials=partials))
+        new_names = {change.was: name for name, change in changes.items()}
+        without_none = [new_names.get(name, name) for name in manifest.without_none or ()]
+        entries[MANIFEST] = msgspec.json.encode(
+            replace(manifest, stores=stores, partials=partials, without_none=without_none)
+        )
         entries |= {name: parts.stores[name].signature.encode() for name in changes} | dict.fromkeys(renamed)
         if backfills.entries:
             entries[BACKFILLS] = msgspec.json.encode(backfills.entries)

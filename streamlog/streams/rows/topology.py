@@ -187,6 +187,8 @@ class Node:
         """The requirements of later nodes. This is set when the topology is planned."""
         self.wrap: Callable[[Operate], Operate] | None = None
         """Extends its operator during a run that deletes stale rows; see `deployment/outdated_outputs.py`."""
+        self.omits_none_in: str | None = None
+        """The application in which it drops the keys that are None, unlike a rebuild; see `deployment/none_groups.py`."""
 
     def __repr__(self) -> str:
         return f"{self.kind}({self.detail})" if self.detail else self.kind

@@ -550,9 +550,9 @@ def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) 
         for name, store in manifest.stores.items()
     }
     inputs = {topic: facts.topics[topic].as_input() for topic in parts.inputs} | manifest.inputs
-    return msgspec.structs.replace(
-        manifest, inputs=inputs, stores=stores | {name: parts.stores[name] for name in names}
-    )
+    stores |= {name: parts.stores[name] for name in names}
+    without_none = [name for name in manifest.without_none or () if name not in names]
+    return msgspec.structs.replace(manifest, inputs=inputs, stores=stores, without_none=without_none)
 
 
 def _open_nothing(task: Task) -> Operate:

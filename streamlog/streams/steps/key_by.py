@@ -187,7 +187,7 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
         indexes = some.keys
         groups = key(rows if len(some) == len(rows) else rows.at(indexes))
     if not grouping.keeps_ungrouped and has_none(groups):
-        if not task.faults.needs_keys:
+        if not task.faults.needs_keys or node.omits_none_in == task.faults.application:
             task.faults.drop(groups.count(None))
         elif isinstance(key, ColumnFunction) or has_computed_keys(node):
             groups = with_null_keys(groups)

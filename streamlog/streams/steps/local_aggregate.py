@@ -240,7 +240,8 @@ class LocalAggregate:
         rows = self._task.owned(self._node, rows)
         wanted = [*self._arguments, *others]
         column = self._spec.key
-        needs_keys = self._task.faults.needs_keys
+        faults = self._task.faults
+        needs_keys = faults.needs_keys and self._node.omits_none_in != faults.application
         if column is None:
             if needs_keys and has_none(rows.keys):
                 rows = self._with_keys(rows)
