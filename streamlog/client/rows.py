@@ -49,8 +49,8 @@ class ResultWarning(msgspec.Struct, frozen=True):
 class Row:
     """One row of a SQL result.
 
-    Access a value as `row.level`, `row["level"]` or `row[0]`. Column names are case-insensitive. Iterating
-    over a row yields its values, and `row._asdict()` returns them by column name.
+    Access a value as `row.level`, `row["level"]` or `row[0]`. Column names are case-insensitive. A slice is a
+    tuple. Iterating over a row yields its values, and `row._asdict()` returns them by column name.
     """
 
     __slots__ = ("_columns", "_values")
@@ -71,9 +71,11 @@ class Row:
         except KeyError as error:
             raise AttributeError(error.args[0], name=name, obj=self) from None
 
-    def __getitem__(self, key: str | int) -> Any:
+    def __getitem__(self, key: str | int | slice) -> Any:
         if isinstance(key, int):
             return self._values[key]
+        if isinstance(key, slice):
+            return tuple(self._values[key])
         if key in self._columns:
             return self._values[self._columns.index(key)]
         for number, name in enumerate(self._columns):

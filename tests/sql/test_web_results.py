@@ -45,3 +45,8 @@ def test_list_is_still_an_array(sql):
     with pytest.raises(SqlError) as raised:
         sql("SELECT missing FROM t WHERE ARRAY_CONTAINS(?, key)", ["a"])
     assert "*values" not in str(raised.value)
+
+
+def test_slice_of_a_row_is_a_tuple(sql):
+    (row,) = sql("SELECT 1, 'a', 2")
+    assert (row[1:], row[::-1], row[5:]) == (("a", 2), (2, "a", 1), ())
