@@ -15,7 +15,7 @@ from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.streams.rows.formats import ComputedKeys, Format
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.running.topics import input_formats, input_key_formats
-from streamlog.values.keys import NULL_KEY, written_key
+from streamlog.values.keys import NULL_KEY, string_or_bytes, written_key
 
 if TYPE_CHECKING:
     from streamlog.record import Record
@@ -87,8 +87,8 @@ class TopicFormats:
 
     def _key(self, format: Format, data: bytes, record: Record) -> Any:
         format = format.joined or format
-        if format.is_computed and data == NULL_KEY:
-            return None
+        if format.is_computed and data[:2] in (NULL_KEY, NULL_KEY + b"@"):
+            return None if data == NULL_KEY else decoded(data)
         if format.numbers is not None:  # a step has computed the key, so it is in plain form
             return data.decode() if isinstance(format.numbers.example, str) else decoded(data)
         is_of_timer = format.name == "str" and not format.merged and format not in self._source_keys
@@ -153,8 +153,4 @@ def decoded(data: bytes | None) -> Any:
     try:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        pass
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
+        return string_or_bytes(data)

@@ -22,6 +22,9 @@ from streamlog.values.numbers import PRECISION_MAX, trimmed, with_finite_numbers
 
 NULL_KEY: Final = b"\xff"
 """The record key for NULL in a key of one column. No string or JSON value has these bytes."""
+NULL_WINDOW_TEXT: Final = r"\xff@"
+"""The start of the string that represents a window of that key."""
+_NULL_WINDOW: Final = re.compile(rb"\xff@(-?\d+(?:--?\d+)?)")
 KEY_ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic")
 _decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _TYPED_STRING: Final = re.compile(
@@ -98,6 +101,14 @@ def windowed_text_of(key: bytes) -> bytes:
         return text_of(key)
     quoted, separator, window = key.rpartition(b"@")
     return text_of(quoted) + separator + window
+
+
+def string_or_bytes(data: bytes) -> str | bytes:
+    """Decode UTF-8, and return other data unchanged. A window of `NULL_KEY` is a string, like those of other keys."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return NULL_WINDOW_TEXT + window[1].decode() if (window := _NULL_WINDOW.fullmatch(data)) else data
 
 
 def plain_forms(value: Any) -> tuple[bytes, ...]:

@@ -25,6 +25,16 @@ def test_records_use_the_driver_time_unless_given_a_timestamp(begin_ms):
         assert [record.timestamp for record in driver.records("out")] == [begin_ms, begin_ms + 15_000, 0]
 
 
+def test_windows_of_the_group_of_none_have_string_keys():
+    app = Streams(":memory:", "app")
+    app.stream("in", value="json").group_by(lambda row: row["coupon"]).window(tumbling("1d")).count().to(
+        "out"
+    )
+    with TopologyDriver(app, now_ms=0) as driver:
+        driver.send("in", {"coupon": None}), driver.send("in", {"coupon": "X"})
+        assert driver.read("out") == [(r"\xff@0", 1), ("X@0", 1)]
+
+
 INT32 = serde.Serde(lambda number: number.to_bytes(4, "big"), lambda data: int.from_bytes(data, "big"))
 
 

@@ -45,7 +45,7 @@ from streamlog.sql.functions.types import (
 from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import times
-from streamlog.values.keys import unquoted
+from streamlog.values.keys import string_or_bytes, unquoted
 from streamlog.values.numbers import DECODER
 
 Report = Callable[[str, Sequence[int], Column], None]
@@ -98,14 +98,7 @@ def strings(column: Sequence[bytes | None]) -> list[SqlValue]:
     try:
         return [None if value is None else value.decode() for value in column]
     except UnicodeDecodeError:
-        return [value if value is None else _string(value) for value in column]
-
-
-def _string(data: bytes) -> str | bytes:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
+        return [value if value is None else string_or_bytes(value) for value in column]
 
 
 def json_values(column: Sequence[bytes | None], is_exact: bool = False) -> list[SqlValue]:
@@ -168,7 +161,7 @@ def json_or_string(data: bytes | None, is_exact: bool = False) -> SqlValue:
     if data is None:
         return None
     value = json_value(data, is_exact)
-    return _string(data) if value is INVALID else value
+    return string_or_bytes(data) if value is INVALID else value
 
 
 # -- Python values to SQL types --------------------------------------------------------------------------

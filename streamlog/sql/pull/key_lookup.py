@@ -38,6 +38,7 @@ from streamlog.sql.functions.types import ANY, STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Parameters
+from streamlog.values.keys import NULL_WINDOW_TEXT
 
 if TYPE_CHECKING:
     from streamlog.record import Record
@@ -160,7 +161,9 @@ class KeyLookup:
             for nodes, type in zip(self._listed, self._types, strict=True)
         ]
         if prod(map(len, columns)) > KEYS_MAX or any(
-            is_time_string(value) for some in columns for value in some
+            is_time_string(value) or (type(value) is str and value.startswith(NULL_WINDOW_TEXT))
+            for some in columns
+            for value in some
         ):
             return None
         keys = self._written(list(product(*columns)))
