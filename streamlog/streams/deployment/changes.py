@@ -285,6 +285,12 @@ def shortened_retention(before: StorePart, store: StorePart, size_ms: int) -> st
     )
 
 
+def aggregates_in(signature: str) -> list[str]:
+    """Return the name and the call of each of a store's own aggregates, sorted."""
+    last = _AGGREGATION.fullmatch(signature.rpartition(THEN)[2])
+    return sorted(map(str, _parsed(last[1], ""))) if last else []
+
+
 def has_windows(signature: str) -> bool:
     """Return whether a store, or one before it, aggregates in windows."""
     return _WINDOW.search(signature) is not None

@@ -1,13 +1,13 @@
 """Keep the outputs that hold tables in agreement with their stores, after an edit or the loss of a topic.
 
-The stores topic records, for each such sink, the ID of the topic that it has filled and the digests of the steps after
-its stores. If either differs at a start, the steps are applied to the stores' current rows, and the rows that differ
-from the topic are written. The entry changes last, so an interrupted correction is repeated.
+The stores topic records, for each such sink, the ID of the topic that it has filled and the digests of its stores'
+aggregates and of the steps after them. If either differs at a start, the steps are applied to the stores' current rows,
+and the rows that differ from the topic are written. The entry changes last, so an interrupted correction is repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final
@@ -18,6 +18,8 @@ from streamlog.client.services.internals import internal_producer
 from streamlog.client.services.record_sizes import any_size
 from streamlog.errors import AuthorizationError
 from streamlog.record import Record
+from streamlog.streams.deployment.changes import aggregates_in
+from streamlog.streams.deployment.code_digests import checksum
 from streamlog.streams.deployment.comparison import Facts, edited_steps, other_version
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
 from streamlog.streams.deployment.manifest import OUTPUTS, FilledOutput
@@ -29,7 +31,7 @@ from streamlog.streams.rows.topology import Node, handed_on, reached, stores_top
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK, KeyWindowStore
 from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, times_of, windowed_keys
-from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
+from streamlog.streams.tasks.store_signatures import meanings_of, note_meanings, stored_entries
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -87,13 +89,17 @@ class TableOutputs:
             return None
         manifest = self._facts.recorded.manifest
         known = manifest.outputs.get(current.sink) if manifest else None
-        return current if known is None else msgspec.structs.replace(current, code=known.code)
+        code = current.code if known is None else known.code
+        stores = [known.store] if known and len(current.stores) == 1 else current.stores
+        aggregates = _aggregate_digests(stores, self._facts.recorded.signatures) if current.code else {}
+        return msgspec.structs.replace(current, code=code | aggregates)
 
     def _current(self, sink: Node) -> FilledOutput:
         if self._program.hooks.owns_outputs:  # the statement that edits a query decides about its rows
             return FilledOutput(repr(sink), [], self._topic_id(sink), {})
-        code = output_code(self._program, sink)
-        return FilledOutput(repr(sink), tables_written_by(sink), self._topic_id(sink), code)
+        stores = tables_written_by(sink)
+        code = output_code(self._program, sink) | _aggregate_digests(stores, meanings_of(self._program))
+        return FilledOutput(repr(sink), stores, self._topic_id(sink), code)
 
     def _name(self, sink: Node) -> str:
         """Return the name for a finding about a sink, which is that of the store to rebuild if it has one."""
@@ -192,6 +198,15 @@ class TableOutputs:
                             )
                     sends, task.sends = task.sends, []
                     yield from records_of(sends)
+
+
+def _aggregate_digests(stores: list[str], signatures: Mapping[str, str]) -> dict[str, str]:
+    """Return a digest of the aggregates of each store that has some, because they are the fields of its rows."""
+    return {
+        f"aggregates {number}": checksum(", ".join(aggregates))
+        for number, store in enumerate(stores)
+        if (aggregates := aggregates_in(signatures.get(store, "")))
+    }
 
 
 def _steps_from_stores(sink: Node) -> set[Node]:

@@ -13,6 +13,7 @@ import streamlog
 from streamlog import Streams, col, count, count_distinct, session, sum_, tumbling
 from streamlog.errors import StreamProcessingError, TopologyChangedError
 from streamlog.streams.deployment import changelog_swap, publishing, table_outputs
+from streamlog.streams.deployment.manifest import OUTPUTS, write_recorded
 from streamlog.streams.running.main_loop import opened
 from tests.streams.scenes import HOUR, KEYS, START, expire, latest, send, warned, written
 from tests.support.sharing import open_guest
@@ -105,6 +106,31 @@ def test_an_added_aggregate_equals_that_of_a_new_application(cluster, groups, na
     run(cluster, build("out", **more))
     fresh = Streams(cluster, "fresh")
     build("expected", **more)(fresh, fresh.stream("orders", key="str", value="json"))
+    fresh.run(stop_at_end=True)
+    assert latest(cluster, "out") == latest(cluster, "expected") != {}
+
+
+@pytest.mark.parametrize("recorded", ["outputs", "only the manifest"])
+@pytest.mark.parametrize(
+    "edited",
+    [
+        {"n": count(), "revenue": sum_(col.n)},
+        {"total": sum_(col.n)},
+        {"total": count(), "n": sum_(col.n)},
+    ],
+    ids=["renamed", "removed", "swapped"],
+)
+@pytest.mark.parametrize("groups", ["keys", "fields", "windows", "sessions", "table"])
+def test_the_output_follows_renamed_and_removed_aggregates(cluster, groups, edited, recorded):
+    def build(topic, named):
+        return lambda *given: GROUPS[groups](*given).aggregate("rows", **named).to(topic)
+
+    run(cluster, build("out", {"n": count(), "total": sum_(col.n)}))
+    if recorded != "outputs":  # as before storage format 5
+        write_recorded(cluster, "shop", {OUTPUTS: None})
+    assert not run(cluster, build("out", edited)).plan().findings
+    fresh = Streams(cluster, "fresh")
+    build("expected", edited)(fresh, fresh.stream("orders", key="str", value="json"))
     fresh.run(stop_at_end=True)
     assert latest(cluster, "out") == latest(cluster, "expected") != {}
 
