@@ -16,7 +16,7 @@ from streamlog.sql.execution import collecting_warnings, warn
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, TOPIC, Catalogue, CatalogueEntry
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
-from streamlog.sql.persistent.planner import Planner
+from streamlog.sql.persistent.planner import Planner, query_of, sources_of
 from streamlog.sql.persistent.upgrade.steps import upgraded, with_target_class
 from streamlog.sql.persistent.workers.catch_up import CatchUp
 from streamlog.sql.persistent.workers.chains import Chains
@@ -132,6 +132,31 @@ class Context:
             return current is not None and not current.is_paused
 
         self.group(entry).wait_until_stopped(unless=is_resumed)
+
+    def readers_of(self, view: CatalogueEntry) -> list[CatalogueEntry]:
+        """Return the queries that read a stream or table by its name."""
+        return [
+            entry
+            for entry in self.catalogue.entries().values()
+            if entry.query
+            and any(each.name.upper() == view.name.upper() for each in sources_of(query_of(entry)))
+        ]
+
+    def restart_readers(self, view: CatalogueEntry) -> None:
+        """Stop the workers that have planned with a view's earlier declaration, in every process.
+
+        Their supervisors start new ones, but not while the view has an `unfinished_query`.
+        """
+        for entry in self.readers_of(view):
+            self._restart(self.group(entry))
+
+    def _restart(self, group: QueryGroup) -> None:
+        earlier: set[str] = set()
+        with suppress(AuthorizationError):
+            earlier = {member.member_id for member in group.runners()}
+        self.catalogue.log.touch(group.name.upper())
+        if earlier:
+            group.wait_until_stopped(lambda: earlier.isdisjoint(each.member_id for each in group.runners()))
 
     def finish(self, entry: CatalogueEntry) -> None:
         """Pause a query that is being replaced. If it runs, let it process the existing records first."""

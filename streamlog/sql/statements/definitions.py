@@ -278,6 +278,10 @@ def _start(
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
         entry.earlier_rules = [] if replacement.rebuilds else replacement.earlier_rules
         entry.has_earlier_rows = replacement.keeps_earlier_rows
+        if replacement.affects_readers and not (context.catalogue.find(entry.name) or entry).unfinished_query:
+            # No rows were replaced, so the readers still run. They must restart before the new query writes.
+            context.catalogue.put(entry.name, replace(entry, is_paused=True))
+            context.restart_readers(entry)
     context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     if made.kind == "TABLE" and replacement is None and (waiting := waiting_views.get()) is not None:

@@ -114,6 +114,11 @@ class CatalogueLog:
             if value == snapshot.values.get(key) or self.write(key, value, snapshot):
                 return
 
+    def touch(self, key: str) -> None:
+        """Write a key's value again, if it has one, which gives it a new offset."""
+        while (value := (snapshot := self.read()).values.get(key)) and not self.write(key, value, snapshot):
+            pass
+
     def write(self, key: str, value: bytes | None, base: Snapshot) -> bool:
         """Write a value unless the key has changed since the snapshot `base`, and return whether it applied."""
         offset, snapshot = self._append(key, value, base)

@@ -63,13 +63,15 @@ class _EditHooks(QueryHooks):
 
     def __init__(self, context: Context, entry: CatalogueEntry) -> None:
         super().__init__(context, entry.name)
-        self._catalogue, self._query = context.catalogue, entry.query
+        self._context, self._new = context, entry
 
     def on_publish(self) -> None:
         """Record that a table's rows are being replaced, until the statement stores its final entry."""
-        entry = self._catalogue.find(self.name)
+        entry = self._context.catalogue.find(self.name)
         if entry is not None and entry.is_paused and self.table_output is not None:
-            self._catalogue.put(self.name, replace(entry, unfinished_query=self._query))
+            self._context.catalogue.put(self.name, replace(entry, unfinished_query=self._new.query))
+            if entry.create != self._new.create:
+                self._context.restart_readers(entry)
 
 
 class StoredState:

@@ -28,13 +28,17 @@ from streamlog.sql.persistent.edits.rebuilding import (
 from streamlog.sql.persistent.edits.results import (
     column_definitions,
     describe_edit,
+    latest_records,
     rename_fields,
     renamed_columns,
+    repeat_unchanged,
     row_clauses,
 )
 from streamlog.sql.persistent.edits.stream_history import (
     ALL_COLUMNS,
+    dependents,
     describe_gap,
+    drop_statement,
     has_history,
     may_have_values,
 )
@@ -90,6 +94,7 @@ class Replacement:
 
     Attributes:
         changes_rows: Whether the new query could give other rows for the input that has been processed.
+        affects_readers: Whether other queries have planned with a declaration that the edit changes.
         rebuilds: Whether the state and the table are computed again.
         earlier_rules: That field of the old entry.
         keeps_earlier_rows: Whether the table still has rows of an earlier query afterwards.
@@ -112,6 +117,7 @@ class Replacement:
         self._before, self._after = before, after = entries
         self.earlier_rules = before.earlier_rules
         self.is_edited = (before.query, repr(before.parameters)) != (after.query, repr(after.parameters))
+        self.affects_readers = before.create != after.create and bool(context.readers_of(before))
         self._check_target()
         self._old = StoredState(context, before)
         self._new = StoredState(context, after)
@@ -211,7 +217,7 @@ class Replacement:
             elif self.changes_rows:
                 note_unknown_groups(program, program.cluster)
             if self.rebuilds:
-                return self._new.rebuild(self._decision.allow_loss)
+                return self._rebuild()
             if self._old_names:
                 program.hooks.on_publish()
                 rename_fields(self._context.cluster, self._before.declared.topic, self._old_names)
@@ -224,6 +230,17 @@ class Replacement:
                     remedy = f"To compute them again, run REBUILD {self._after.name}"
                     pitfalls.warn("ksqldb-dialect", program.subject, message, count=0, remedy=remedy)
         return False
+
+    def _rebuild(self) -> bool:
+        cluster, topic = self._context.cluster, self._before.declared.topic
+        if not (self.affects_readers and self._new.owns_table):
+            return self._new.rebuild(self._decision.allow_loss)
+        # A rebuild writes only the records that differ, but the same bytes can now mean another window or column.
+        earlier = latest_records(cluster, topic)
+        has_input = self._new.rebuild(self._decision.allow_loss)
+        self._new.program.hooks.on_publish()
+        repeat_unchanged(cluster, topic, earlier)
+        return has_input
 
     def _fail(self, message: str) -> NoReturn:
         raise error_at(self._text, self._statement.at, self._statement.width, message)
@@ -238,7 +255,14 @@ class Replacement:
         drop = f"DROP {before.declared.kind} {statement.name} DELETE TOPIC"
         if not before.query:  # its records may be original data, not the results of a terminated query
             drop += f", which deletes all records of the topic {before.declared.topic},"
-        message += f". Run {drop} and create it again, or give the new query another name"
+        others = [entry for entry in dependents(self._context, before) if entry.name != before.name]
+        drop = "; ".join([*map(drop_statement, others), drop])
+        message += (
+            f". Run {drop} and create {'those' if others else 'it'} again, or give the new query another name"
+        )
+        planner = self._context.planner
+        outputs = {before.declared.topic, *map(planner.output, others)}
+        inputs += [topic for entry in others for topic in planner.inputs(entry) if topic not in outputs]
         self._fail(message + describe_deleted_input(self._context, inputs))
 
     def _check_target(self) -> None:

@@ -19,6 +19,9 @@ from streamlog.streams.for_sql.deployment import read_committed
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
+Records = dict[tuple[int, bytes | None], tuple[bytes | None, int]]
+"""Values and timestamps by partition and key."""
+
 
 def column_definitions(query: syntax.Query, names: Iterable[str]) -> dict[str, object]:
     """Return a comparable form of the expression of each result column."""
@@ -70,14 +73,28 @@ def _clauses(query: syntax.Query, parameters: Parameters) -> dict[str, str]:
     return {name: ", ".join(map(text_of, filter(None, nodes))) for name, nodes in clauses.items()}
 
 
-def rename_fields(cluster: Cluster, topic: str, old_names: Mapping[str, str]) -> None:
-    """Write the rows of a JSON table again with new field names. This is idempotent."""
-    rows: dict[tuple[int, bytes | None], tuple[bytes | None, int]] = {}
+def latest_records(cluster: Cluster, topic: str) -> Records:
+    """Return the last record of each key in each partition."""
+    rows: Records = {}
     for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
         keys = ((part.partition, key) for key in part.keys or ())
         rows.update(zip(keys, zip(part.values or (), part.timestamps or (), strict=True), strict=True))
+    return rows
+
+
+def repeat_unchanged(cluster: Cluster, topic: str, earlier: Records) -> None:
+    """Write the rows of a table again that are still those of an earlier result of `latest_records`."""
     with internal_producer(cluster, **any_size(cluster)) as producer:
-        for (partition, key), (value, timestamp) in rows.items():
+        for (partition, key), (value, timestamp) in latest_records(cluster, topic).items():
+            if value is not None and earlier.get((partition, key)) == (value, timestamp):
+                producer.send(topic, value, key=key, partition=partition, timestamp=timestamp)
+        producer.flush()
+
+
+def rename_fields(cluster: Cluster, topic: str, old_names: Mapping[str, str]) -> None:
+    """Write the rows of a JSON table again with new field names. This is idempotent."""
+    with internal_producer(cluster, **any_size(cluster)) as producer:
+        for (partition, key), (value, timestamp) in latest_records(cluster, topic).items():
             try:
                 fields = msgspec.json.decode(value or b"{}", type=dict[str, msgspec.Raw])
             except msgspec.DecodeError:  # The query has not written this record.

@@ -66,19 +66,34 @@ def describe_gap(context: Context, entry: CatalogueEntry) -> str | None:
     return None
 
 
+def dependents(context: Context, source: CatalogueEntry) -> list[CatalogueEntry]:
+    """Return the queries that fill a stream or table and all queries after it, the last ones first."""
+    targets = [entry.into or entry.name for entry in context.catalogue.entries().values() if entry.query]
+    readers = {entry.name for entry in context.readers_of(source)}
+    return [
+        entry
+        for entry in reversed(context.planner.feeding(targets))
+        if any(
+            source.name in (each.name, each.into) or each.name in readers
+            for each in [entry, *_before(context, entry)]
+        )
+    ]
+
+
+def drop_statement(entry: CatalogueEntry) -> str:
+    """Return the statement that deletes a query, and its results unless it is an INSERT."""
+    return (
+        f"TERMINATE {entry.name}" if entry.into else f"DROP {entry.declared.kind} {entry.name} DELETE TOPIC"
+    )
+
+
 def recreation_advice(context: Context, stream: CatalogueEntry) -> str:
     """Return the steps that compute a stream, and the queries after it, from all the input."""
-    planner = context.planner
-    targets = [entry.into or entry.name for entry in context.catalogue.entries().values() if entry.query]
-    drops = [
-        f"TERMINATE {entry.name}" if entry.into else f"DROP {entry.declared.kind} {entry.name} DELETE TOPIC"
-        for entry in reversed(planner.feeding(targets))
-        if any(stream.name in (each.name, each.into) for each in [entry, *_before(context, entry)])
-    ]
+    drops = map(drop_statement, dependents(context, stream))
     return (
         f"To include the earlier records, run {'; '.join(drops)} and repeat the statements that create those. The "
         "stream's other readers then get all records again. If they must not, create all of those under another name"
-        + describe_deleted_input(context, planner.inputs(stream))
+        + describe_deleted_input(context, context.planner.inputs(stream))
     )
 
 

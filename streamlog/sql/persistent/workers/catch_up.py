@@ -35,7 +35,7 @@ from streamlog.sql.persistent.planner import (
     query_of,
 )
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, edit_group, polling
-from streamlog.sql.persistent.workers.supervisor import is_runnable
+from streamlog.sql.persistent.workers.supervisor import is_runnable, unfinished_sources
 from streamlog.streams.for_sql.running import Committed, Writers
 
 if TYPE_CHECKING:
@@ -154,9 +154,18 @@ class CatchUp:
             if not has_editor:
                 raise SqlError(describe_interruption(entry))
             next(waits)
-            has_editor = bool(QueryGroup(self.cluster, edit_group(entry.name), [TOPIC], "").runners())
+            has_editor = self._has_editor(entry)
             has_waited = True
         return has_waited
+
+    def _has_editor(self, entry: CatalogueEntry) -> bool:
+        return bool(QueryGroup(self.cluster, edit_group(entry.name), [TOPIC], "").runners())
+
+    def _is_edited(self, entry: CatalogueEntry) -> bool:
+        """Return whether a query is known to be paused by a statement that is still changing it."""
+        with suppress(AuthorizationError):
+            return entry.is_paused and self._has_editor(entry)
+        return False
 
     def _check_paused(self, entry: CatalogueEntry) -> None:
         """Warn if a paused query has unprocessed input."""
@@ -167,7 +176,8 @@ class CatchUp:
             ) as consumer,
         ):
             if Backlog(self._group(entry), consumer).is_behind():
-                warn([ResultWarning(f"the result may be out of date: query {entry.name} is paused", 0)])
+                state = "being edited" if self._is_edited(entry) else "paused"
+                warn([ResultWarning(f"the result may be out of date: query {entry.name} is {state}", 0)])
 
     def _check_clock(self, entry: CatalogueEntry) -> None:
         """Warn if a table keeps rows that a condition on the current time would no longer select."""
@@ -241,9 +251,10 @@ class CatchUp:
         for name in writers.holding_back():
             writer = None if name in done else self.catalogue.find(name)
             if writer is not None and writer.query and not self._group(writer).runners():
-                state = "is paused" if writer.is_paused else "is not running"
-                message = f"query {entry.name} holds results back for query {name}, which {state}"
-                warn([ResultWarning(f"{message}; RESUME or TERMINATE it", 0)])
+                state = f"{'paused' if writer.is_paused else 'not running'}; RESUME or TERMINATE it"
+                state = "being edited" if self._is_edited(writer) else state
+                message = f"query {entry.name} holds results back for query {name}, which is {state}"
+                warn([ResultWarning(message, 0)])
         return _Chain(links, writers.committed)
 
     def _catch_up(self, name: str, chain: _Chain) -> bool:
@@ -299,6 +310,7 @@ class _Wait:
         self._catalogue = queries.catalogue
         self._statuses = queries.statuses
         self._workers = queries.workers
+        self._await_edit = queries.await_edit
         self._entry = entry
         self._revision = revision
         self._group = group
@@ -339,6 +351,8 @@ class _Wait:
                     return True
                 if self._is_stalled():
                     break
+            elif sources := unfinished_sources(self._catalogue, self._entry):
+                self._await_edit(sources[0])
             elif self._workers.is_read_only:
                 return self._check_stopped()
             elif self._run_here(worker):

@@ -95,12 +95,14 @@ class ViewColumns:
             for part in parts_of(query)
         )
         self._used: dict[str, dict[str, SqlType]] = {}
+        self._layouts: dict[str, object] = {}
         for source in sources_of(query):
             entry = None if source.is_topic else context.catalogue.find(source.name)
             if entry is not None and entry.create and entry.query:
                 types = entry.declared.columns or {}
                 names = types if has_star else _used_fields(query, source.name, types)
                 self._used[entry.name] = {name: types[name] for name in names}
+                self._layouts[entry.name] = _layout(entry)
         self._checked_end = -1
 
     def check(self) -> None:
@@ -116,7 +118,16 @@ class ViewColumns:
             for name, type in used.items():
                 if types.get(name.upper()) != str(type):
                     raise SqlError(f"{view} no longer has the column {name} {type}; run the push query again")
+            if _layout(entry) != self._layouts[view]:
+                raise SqlError(f"the keys or the format of {view} have changed; run the push query again")
         self._checked_end = end
+
+
+def _layout(entry: CatalogueEntry) -> object:
+    """Return the parts of a declaration, other than the value columns, that decide how its records are decoded."""
+    declared = entry.declared
+    cells = list(declared.columns or {}) if declared.value_format == "DELIMITED" else None
+    return declared.keys, declared.is_wrapped, declared.delimiter, cells
 
 
 def _used_fields(query: syntax.Query, topic: str, fields: Iterable[str]) -> set[str]:

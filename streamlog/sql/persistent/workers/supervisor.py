@@ -20,6 +20,7 @@ from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.runtime.hooks.signals import stopped_by_signals
 from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
+from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
 from streamlog.streams.for_sql.running import claimant, give_back, name_in_use, try_claim
@@ -43,6 +44,12 @@ STANDBY_MS: Final = 200
 def is_runnable(entry: CatalogueEntry | None) -> bool:
     """Return whether an entry is a query that has not been paused."""
     return entry is not None and bool(entry.query) and not entry.is_paused
+
+
+def unfinished_sources(catalogue: Catalogue, entry: CatalogueEntry) -> list[str]:
+    """Return the tables that a query must not start to read, because their records and declarations may disagree."""
+    sources = (catalogue.find(source.name) for source in sources_of(query_of(entry)))
+    return [source.name for source in sources if source is not None and source.unfinished_query is not None]
 
 
 class RunHandle:
@@ -254,7 +261,7 @@ class Workers:
         """Prepare a worker, or return None if the query must not run or already runs in this process."""
         self._stop_superseded(key)
         entry, revision = self._catalogue.versioned(key)
-        if entry is None or not is_runnable(entry):
+        if entry is None or not is_runnable(entry) or unfinished_sources(self._catalogue, entry):
             return None
         if is_claimed(entry.name, self._cluster) or self._runs_here(key):
             return None

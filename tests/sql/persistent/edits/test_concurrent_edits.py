@@ -116,6 +116,19 @@ def test_select_has_the_old_rows_until_they_are_replaced(clients):
     assert sorted(map(tuple, results[0])) == rows(clients.other, OLD) and not results[0].warnings
 
 
+@pytest.mark.parametrize("client", ["other", "reader"])
+def test_select_warns_of_the_input_that_waits_for_an_edit(clients, client):
+    results = []
+
+    def select():
+        clients.owner.sql(CLICKS)
+        results.append(getattr(clients, client).sql("SELECT * FROM v"))
+
+    with during("replay", select):
+        clients.service.sql(REPLACE + NEW)
+    assert str(*results[0].warnings) == "the result may be out of date: query v is being edited"
+
+
 def test_select_that_an_edit_overtakes_starts_over(clients, monkeypatch):
     answer = PullQuery.answer
 
