@@ -2,17 +2,15 @@
 
 import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
 import streamlog
 from streamlog.errors import SqlError
-from streamlog.sql.persistent.edits import replacement
 from streamlog.sql.persistent.workers import catch_up
 from streamlog.sql.pull.pull_query import PullQuery
-from streamlog.streams.deployment import changelog_swap, publishing
-from streamlog.streams.running import reset
+from tests.sql.persistent.edits.interruptions import during, interrupt
 from tests.sql.persistent.workers.clients import open_clients, rows, states
 from tests.streams.scenes import expire
 from tests.support.waiting import until
@@ -42,30 +40,6 @@ def cluster():
         cluster.sql("CREATE STREAM clicks (id STRING KEY, page STRING, ms INT) WITH (partitions=2)")
         start(cluster)
         yield cluster
-
-
-@contextmanager
-def during(step, action):
-    """Call `action` the first time that a rebuild reaches a step. Of its rows, only one has been written then."""
-    module, name = {
-        "replay": (reset, "_check_unchanged"),
-        "rows": (publishing, "send_records"),
-        "swap": (changelog_swap, "_copy"),
-        "end": (reset, "_report"),
-        "rename": (replacement, "rename_fields"),
-    }[step]
-    original = getattr(module, name)
-
-    def overtaken(*arguments):
-        patch.undo()
-        if step in ("rows", "rename"):
-            original(*((arguments[0], arguments[1][:1]) if step == "rows" else arguments))
-        action()
-        original(*arguments)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(module, name, overtaken)
-        yield
 
 
 @pytest.mark.parametrize(
@@ -140,14 +114,6 @@ def test_select_that_an_edit_overtakes_starts_over(clients, monkeypatch):
 
     monkeypatch.setattr(PullQuery, "answer", overtaken)
     assert rows(clients.reader, "SELECT * FROM v") == rows(clients.owner, RENAMED)
-
-
-def interrupt(cluster, step, statement):
-    def stop():
-        raise KeyboardInterrupt
-
-    with during(step, stop), pytest.raises(KeyboardInterrupt):
-        cluster.sql(statement)
 
 
 @pytest.mark.parametrize("remedy", ["repeat", "roll back", "REBUILD"])

@@ -7,7 +7,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import SqlError
-from tests.sql.persistent.edits.test_concurrent_edits import interrupt
+from tests.sql.persistent.edits.interruptions import interrupt
 from tests.sql.persistent.workers.clients import open_clients, rows
 
 SALES = "CREATE STREAM sales (shop STRING, item STRING, cents INT) WITH (partitions=2)"
