@@ -14,7 +14,7 @@ SALES = "CREATE STREAM sales (shop STRING, item STRING, cents INT) WITH (partiti
 HOUR = 3_600_000
 # The first day's only window has the same key and value for every size.
 SELL = f"""INSERT INTO sales (shop, item, cents, rowtime)
-    VALUES ('a', 'b', 1, 0), ('a', 'b', 10, {26 * HOUR}), ('b', 'a', 10, {27 * HOUR})"""
+    VALUES ('a', 'b', 1, 1), ('a', 'b', 10, {26 * HOUR}), ('b', 'a', 10, {27 * HOUR})"""
 VIEW = "CREATE OR REPLACE TABLE v "
 
 
