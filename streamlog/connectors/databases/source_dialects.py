@@ -63,7 +63,7 @@ LOCK_MS_MAX: Final = 4_000
 _LOCK_CHECK_STEPS: Final = 1_000_000
 
 
-class _Uncached(sa.TextClause):  # type: ignore[name-defined, misc]
+class _Uncached(sa.TextClause):  # type: ignore[misc]
     """A text that keeps a statement out of SQLAlchemy's cache, which would keep the columns of its first result."""
 
     inherit_cache = False
