@@ -466,9 +466,8 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]
             try:
                 await self._calls.close(exit_exception)
             finally:
-                if (
-                    self._calls.is_closed
-                ):  # otherwise this call was cancelled, and the cluster waits for the rest
+                # Otherwise this call was cancelled, and the cluster waits for the rest.
+                if self._calls.is_closed:
                     self._on_close(self)
 
 

@@ -197,9 +197,8 @@ class StateStore:
             try:
                 self._environment.close()
                 if self._cluster_location is not None:
-                    sync_journal(
-                        self._cluster_location
-                    )  # a power loss must not leave the store ahead of the log
+                    # A power loss must not leave the store ahead of the log.
+                    sync_journal(self._cluster_location)
                 remove_files(self._location, _OPEN)
             finally:
                 self._directory.release()

@@ -24,9 +24,8 @@ ROLES_WAIT_MS: Final = 5_000
 
 def hand_over_high_watermarks(peers: Peers, leaving: Broker) -> None:
     """Give each replica that `leaving` can reach the highest high watermark among them."""
-    if (
-        peers.can_reach_metadata(leaving.id) and not leaving.commit_delay_ms
-    ):  # a stop interrupts a slow commit
+    # A stop interrupts a slow commit.
+    if peers.can_reach_metadata(leaving.id) and not leaving.commit_delay_ms:
         with suppress(StreamlogError):  # its high watermarks are final once it has given up its leaderships
             leaving.call(Reconcile(), ROLES_WAIT_MS)
     reachable = [b for b in peers.brokers() if not b.paused and not peers.network.is_cut(b.id, leaving.id)]

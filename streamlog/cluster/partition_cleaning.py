@@ -209,9 +209,8 @@ def _tombstones_due_ms(
     from streamlog.storage.cleaner import RECHECK_MS
 
     horizon_ms = -1 if checkpoint is None else checkpoint.next_delete_horizon_ms
-    if (
-        0 <= horizon_ms <= now_ms + RECHECK_MS
-    ):  # it may be the time at which held tombstones are checked again
+    # It may be the time at which held tombstones are checked again.
+    if 0 <= horizon_ms <= now_ms + RECHECK_MS:
         return now_ms if rechecks_now else horizon_ms
     return now_ms if held_end else horizon_ms
 

@@ -59,9 +59,8 @@ def is_mistake(error: BaseException) -> bool:
 
     It ends a run without a retry. The record is not committed, and a job does not use an attempt.
     """
-    cause = (
-        error.__cause__ if isinstance(error, StreamlogError) else None
-    )  # serdes wrap it to name the record
+    # Serdes wrap it to name the record.
+    cause = error.__cause__ if isinstance(error, StreamlogError) else None
     return "is_mistake" in vars(error) or (cause is not None and is_mistake(cause))
 
 

@@ -102,9 +102,8 @@ class ContinuedInference(Inference):
             self._text_columns.add(name)
         if kind := self.columns[name].kind:
             if not earlier.is_decided and self.columns[name] != _AMBIGUOUS_NUMBERS:
-                self._states[name] = ColumnState(
-                    kind, is_decided=True
-                )  # the file's earlier rows have decided it
+                # The file's earlier rows have decided it.
+                self._states[name] = ColumnState(kind, is_decided=True)
             return kind != "string" or not earlier.is_typed
         if earlier.is_typed:
             if self._is_key(name) and not self._keeps_keys(earlier, cells):

@@ -58,9 +58,8 @@ def split_documents(content: bytes, is_final: bool, items: str | None = None) ->
     from json import JSONDecodeError
 
     whole_size = len(content) if is_final else content.rfind(b"\n") + 1
-    may_be_whole = (
-        content[-64:].rstrip().endswith((b"}", b"]"))
-    )  # such a document need not wait for its newline
+    # Such a document need not wait for its newline.
+    may_be_whole = content[-64:].rstrip().endswith((b"}", b"]"))
     # Latin-1 keeps the offsets of the bytes, and all of JSON's syntax is ASCII.
     text = content[: len(content) if may_be_whole else whole_size].decode("latin-1")
     found: list[tuple[int, int, bytes]] = []

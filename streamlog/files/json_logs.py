@@ -57,9 +57,8 @@ def is_logged(entry: Mapping[str, Any], is_from_log: bool) -> bool:
     level, message = (log_field(fields, name, date.min) for name in ("level", "message"))
     if is_from_log or level is None:
         return is_from_log and bool(level or message)
-    is_level = level[1].upper() in _LEVELS or (
-        "msg" in fields and "pid" in fields
-    )  # pino and Bunyan have numbers
+    # pino and Bunyan have numbers.
+    is_level = level[1].upper() in _LEVELS or ("msg" in fields and "pid" in fields)
     return is_level and level[0] != "severity" and bool(message or fields.keys() & LOG_FIELDS["time"])
 
 

@@ -48,9 +48,8 @@ def _frozen_ns() -> int:
         real_ns: int = _time.time_ns()
         return real_ns
     [factory] = factories
-    now = (
-        factory.time_to_freeze if hasattr(factory, "step_width") else factory()
-    )  # a call would make that one tick
+    # A call would make that one tick.
+    now = factory.time_to_freeze if hasattr(factory, "step_width") else factory()
     elapsed = now - api.real_datetime(1970, 1, 1)
     frozen_ns: int = elapsed // elapsed.resolution * 1_000
     return frozen_ns

@@ -330,9 +330,8 @@ def _mark_times(info: Any, node: Any, definitions: dict[str, Any], seen: set[tup
 
 
 def _text_schema(cls: type) -> dict[str, Any]:
-    if format := {date: "date", datetime: "date-time"}.get(
-        real_class(cls)
-    ):  # freezegun hides them from msgspec
+    # freezegun hides them from msgspec.
+    if format := {date: "date", datetime: "date-time"}.get(real_class(cls)):
         return {"type": "string", "format": format}
     if text_class_name(cls) is None:
         raise NotImplementedError  # msgspec then names the type in its own error

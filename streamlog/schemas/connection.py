@@ -143,9 +143,8 @@ class Connection:
         response = self._send(method, target, body)
         if response.lacks_endpoint and (is_optional or response.document is not None):
             if self._is_registry():
-                response = self._send(
-                    method, target, body
-                )  # a proxy may have sent the first during an outage
+                # A proxy may have sent the first during an outage.
+                response = self._send(method, target, body)
                 if response.lacks_endpoint:
                     missing = 404 if response.status == 404 else 405
                     message = f"the schema registry at {self.url} does not support {method} /{target}"

@@ -49,9 +49,8 @@ class Model:
         from zlib import crc32
 
         self.candidate = candidate
-        if (
-            not candidate.references
-        ):  # only a registration is strict, because a reader may copy a registered schema
+        # Only a registration is strict, because a reader may copy a registered schema.
+        if not candidate.references:
             parse(candidate.type, candidate.text)
         self.label = label or f"{crc32(repr(candidate).encode()):08x}"
         self.name = f"{_FUNCTIONS[candidate.type]}({self.label})"

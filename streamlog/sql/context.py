@@ -170,9 +170,10 @@ class Context:
         self.pause(entry)
         self.group(entry).wait_until_released()
         self.chains.remember_output(entry)
+        # Without an error, its offsets may have expired.
         has_run = not self.statuses.get(entry.name).error or any(
             self.cluster.consumer_group(entry.name).offsets().values()
-        )  # Without an error, its offsets may have expired.
+        )
         if has_run and (entry.into is not None or entry.declared.kind == "STREAM"):
             output = self.planner.output(entry)
             note = " ".join(sorted(self.earlier_inputs(output) | self.input_ids(entry))).encode()

@@ -167,9 +167,8 @@ class Sql:
             return push(self._context, text, query, parameters)
         catalogue, warnings = self._context.catalogue, current_warnings()
         earlier = len(warnings)
-        while (
-            True
-        ):  # A SELECT starts over if a view has changed meanwhile, because it may have rows of two versions.
+        # A SELECT starts over if a view has changed meanwhile, because it may have rows of two versions.
+        while True:
             seen: dict[str, int] = {}
             token = seen_revisions.set(seen)
             try:

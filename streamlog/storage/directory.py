@@ -327,9 +327,8 @@ class ClusterDirectory:
         Raises ClusterLockedError or StorageError.
         """
         if os.path.exists(self._stores_lock.path) and not self._stores_lock.acquire():
-            remove_files(
-                self.location, LOCK_FILE
-            )  # this process has created it, and it must not name an owner
+            # This process has created it, and it must not name an owner.
+            remove_files(self.location, LOCK_FILE)
             raise ClusterLockedError(
                 f"{self.location} is open in another process, whose {LOCK_FILE} file was deleted or replaced; "
                 "restart that process, and keep cleaners of old files away from the directory",

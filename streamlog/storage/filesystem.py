@@ -84,9 +84,8 @@ def translated(doing: str, path: AnyPath) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if (
-            isinstance(error, StreamlogError) or error.errno is None
-        ):  # such as TimeoutError from a signal handler
+        # Such as TimeoutError from a signal handler.
+        if isinstance(error, StreamlogError) or error.errno is None:
             raise
         raise failed(doing, path, error) from error
 

@@ -217,9 +217,8 @@ class Journal:
         except OSError as error:
             if error.errno is None:
                 raise  # raised by a signal handler, such as TimeoutError
-            if (
-                error.errno not in filesystem.FULL_CODES
-            ):  # a full directory must open, to have records deleted
+            # A full directory must open, to have records deleted.
+            if error.errno not in filesystem.FULL_CODES:
                 raise filesystem.failed(f"write {path}", path, error) from error
 
     # -- stores ----------------------------------------------------------------------------------------------

@@ -262,9 +262,8 @@ def _write_journal_again(location: str) -> None:
 
 def _mark_clean(location: str, descriptor: int, state: SteadyState) -> SteadyState:
     """Sync the stores, and record that none of them needs recovery."""
-    failed_syncs.sync(
-        descriptor, location
-    )  # the older slot may be overwritten only once the newer is durable
+    # The older slot may be overwritten only once the newer is durable.
+    failed_syncs.sync(descriptor, location)
     for store in state.stores:
         folder = os.path.join(location, store.name)
         with ExitStack() as stack:

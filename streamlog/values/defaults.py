@@ -106,9 +106,8 @@ def _is_pure(used: Any, attributes: frozenset[str], seen: dict[object, object]) 
     elif has_fields(cls) or kind_of(cls, ATTRS):
         parts = [getattr_static(used, name, None) for name in attributes]
         parts += [*default_factories(cls), getattr(cls, "__post_init__", None)] if used is cls else []
-    elif not callable(used) or (
-        used is cls and cls.__init__ is object.__init__
-    ):  # such as an application's settings
+    elif not callable(used) or (used is cls and cls.__init__ is object.__init__):
+        # Such as an application's settings.
         parts = [part for name in attributes if (part := getattr_static(used, name, None)) is not None]
         if not parts:
             return False

@@ -20,9 +20,8 @@ def topic_defaults(options: Mapping[str, object]) -> dict[str, str]:
     """Return the topic options and PARTITIONS that cluster options specify, and log the others. Raises ConfigError."""
     given = ClusterConfig.overrides(options)
     for name in sorted(given.keys() - {PARTITIONS, *_TOPIC_OPTIONS}):
-        level = (
-            WARNING if name.replace(".", "_") in REMEMBERED_OPTIONS else DEBUG
-        )  # it decides what is deleted
+        # It decides what is deleted.
+        level = WARNING if name.replace(".", "_") in REMEMBERED_OPTIONS else DEBUG
         Logger().log(level, "ignoring the option %s, because Kafka's brokers have their own setting", name)
     names = {PARTITIONS: PARTITIONS, **_TOPIC_OPTIONS}
     return {names[name]: value for name, value in given.items() if name in names}

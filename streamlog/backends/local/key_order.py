@@ -157,9 +157,8 @@ class KeyOrder:
                 0 if engine.config.auto_offset_reset == "none" else engine.offsets.reset_offset(partition)
             )
         offset = end if offset is None else max(offset, view.log_start_offset, self._passed.get(tp, 0))
-        while offset < min(
-            end, view.log_end_offset
-        ):  # the owner need not commit past markers and aborted records
+        # The owner need not commit past markers and aborted records.
+        while offset < min(end, view.log_end_offset):
             self._passed[tp] = offset
             records, next_offset = read_block(
                 self._cluster, partition, offset, engine.config.isolation_level, 1

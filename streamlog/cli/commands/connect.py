@@ -282,9 +282,8 @@ def _copy(
     with _without_secrets():
         for _, source, target, _ in steps:
             endpoints.check(source, target)
-    steps = sorted(
-        steps, key=lambda step: endpoints.topics_of(step.source) is not None
-    )  # sources create topics
+    # Sources create topics.
+    steps = sorted(steps, key=lambda step: endpoints.topics_of(step.source) is not None)
     writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
     with (
         rare_collections(COLLECTION_OBJECTS),  # the rows of a batch have no cycles to collect

@@ -328,9 +328,8 @@ class Production:
         """Explain a size error. Suggest the next power of two as the limit, since longer lines may follow."""
         given = self._arguments
         name = self._topic
-        size_bytes = getattr(
-            error, "size_bytes", line_bytes + BATCH_OVERHEAD_BYTES
-        )  # Kafka does not report it
+        # Kafka does not report it.
+        size_bytes = getattr(error, "size_bytes", line_bytes + BATCH_OVERHEAD_BYTES)
         allowed_bytes = getattr(error, "allowed_bytes", self._message_bytes_max)
         if size_bytes <= allowed_bytes:
             return str(error)

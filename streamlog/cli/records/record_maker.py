@@ -107,9 +107,8 @@ class RecordMaker:
             return self._restored(record, parsed) if isinstance(parsed, DecodedRecord) else record
         key, given = self._split(text)
         key, value = self._checked(key, given)
-        if (
-            self.encode_value is not None and value != given
-        ):  # the other headers describe the text, which is not stored
+        # The other headers describe the text, which is not stored.
+        if self.encode_value is not None and value != given:
             return Record("", self._partition, -1, -1, key, value, self.headers)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
         return Record("", self._partition, -1, -1, key, value, headers + self.row_headers)

@@ -64,9 +64,8 @@ def check_changes(
         numbers = range(len(backend.topic(topic).partitions))
         offsets = committed()
         places = [TopicPartition(topic, number) for number in numbers]
-        if any(
-            _compacted_end(backend, tp) > offsets.get(tp, 0) for tp in places
-        ):  # finding holds takes longer
+        # Finding holds takes longer.
+        if any(_compacted_end(backend, tp) > offsets.get(tp, 0) for tp in places):
             holds = admin_of(cluster).holds([topic]).get(topic, [])
             if any(hold.has_missed and hold.reader.key == f"{kind}:{name}" for hold in holds):
                 warn_of_missed_changes(kind, name, topic)

@@ -68,9 +68,8 @@ def queue_readings(cluster: Cluster) -> Iterator[Reading]:
         for report in queue_reports(cluster, names, METRICS_TIMEOUT_MS):
             if report.error is None:
                 values = {name: getattr(report, name) for name in COUNTS}
-                if (
-                    report.failed is not None or report.dead_letters is None
-                ):  # otherwise the number is unknown
+                # Otherwise the number is unknown.
+                if report.failed is not None or report.dead_letters is None:
                     values["failed"] = report.failed or 0
                 values["oldest-age-seconds"] = report.oldest_age or 0.0
                 values["oldest-wait-seconds"] = report.oldest_wait or 0.0

@@ -30,9 +30,8 @@ def stored_key_order(cluster: ClusterClients, topic: str, codec: serde.Serde[Any
     order = field_names(keys[0]) if keys else ()
     encode = codec.serialize_key or codec.serialize
     if len(order) > 1:
-        with suppress(
-            *UNDECODABLE, TypeError
-        ):  # the check of the declaration reports keys that it cannot read
+        # The check of the declaration reports keys that it cannot read.
+        with suppress(*UNDECODABLE, TypeError):
             written = [encode(codec.deserialize(key)) or b"" for key in keys]
             if written != keys and [in_order(key, order) for key in written] == keys:
                 return order

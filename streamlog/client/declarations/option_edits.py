@@ -134,9 +134,8 @@ class OptionEdits:
         admin_of(cluster).clean()  # whole batches are much faster to delete
         records = import_module("streamlog.client.topics.topic_records")  # tables build on this package
         table = records.TopicRecords(cluster, self._topic, Formats(serde.BYTES, serde.BYTES, True))
-        renew = (
-            cluster.topic(self._topic).config["message.timestamp.type"] == "LogAppendTime"
-        )  # it rejects False
+        # It rejects False.
+        renew = cluster.topic(self._topic).config["message.timestamp.type"] == "LogAppendTime"
         follower = LogFollower(cluster, self._topic)
         stored = chain.from_iterable(map(records_in, follower.read(stable_ranges(follower.views()[1]))))
         for key in {record.key for record in stored if record.timestamp in expired}:

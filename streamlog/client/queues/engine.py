@@ -281,9 +281,8 @@ class ShareEngine:
     def _letters_in(self, topic: str, inputs: set[str]) -> DeadLetters:
         if self._letters is None or self._letters.topic != topic:
             self._close_letters()
-            if topic not in (
-                existing := self._cluster.topics
-            ):  # the default one is created for its first letter
+            # The default one is created for its first letter.
+            if topic not in (existing := self._cluster.topics):
                 make_topic(self._cluster, topic, sorted(inputs.intersection(existing)))
             self._letters = DeadLetters(self._cluster, topic)
         return self._letters

@@ -90,9 +90,8 @@ class GapFinder:
         for offset in _gap_starts(self._cluster, self._tp, start, end, markers_max):
             if offset >= end:
                 break
-            if (
-                offsets[bisect_left(offsets, offset)] != offset
-            ):  # otherwise it was removed after it had been read
+            # Otherwise it was removed after it had been read.
+            if offsets[bisect_left(offsets, offset)] != offset:
                 return offset
         return None
 

@@ -101,9 +101,8 @@ def check_tombstones(
         return
     with closing(LogFollower(cluster, topic)) as follower:
         for number, span in unread:
-            if (
-                follower.is_remote
-            ):  # a client of Kafka cannot tell a removed record from a transaction's marker
+            # A client of Kafka cannot tell a removed record from a transaction's marker.
+            if follower.is_remote:
                 compacts = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
                 has_gap = compacts and sum(map(len, follower.read({number: span}))) < len(span)
             else:

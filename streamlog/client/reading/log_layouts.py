@@ -99,9 +99,8 @@ def may_be_sentence(fields: Fields) -> bool:
 def _time_form(classes: bytes) -> bytes:
     """Reduce a time to what is the same on all days: the separators and the place of a year of four digits."""
     form = _DATE_PART.sub(lambda part: b"y" if part[0] == b"9999" else b"n", b" ".join(classes.split()))
-    return re.sub(rb"(?<=:n)[.,][ny]+", b"", form).replace(
-        b"+", b"-"
-    )  # Some loggers omit a fraction of zero.
+    # Some loggers omit a fraction of zero.
+    return re.sub(rb"(?<=:n)[.,][ny]+", b"", form).replace(b"+", b"-")
 
 
 class _Evidence:

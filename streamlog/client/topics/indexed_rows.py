@@ -84,9 +84,8 @@ class IndexedRows:
             records += hits.records
             undecided += hits.undecided
             is_regular = is_regular and not hits.has_keyless_records
-        if (
-            searched_views != views
-        ):  # otherwise keep the object, by which callers recognize an unchanged topic
+        # Otherwise keep the object, by which callers recognize an unchanged topic.
+        if searched_views != views:
             views = searched_views
         is_undecided = update is not None and _must_wait(undecided, *update, spelling)
         return Found(self._rows_among(records, keys, spelling), views, is_regular, topic_id, is_undecided)

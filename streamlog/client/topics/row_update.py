@@ -304,9 +304,8 @@ def later_timestamp(current: CurrentRow, number: int, timestamp_ms: int) -> int:
     """Return the timestamp with which a record in the partition `number` replaces a row."""
     if (latest := current.latest) is None:
         return timestamp_ms
-    return max(
-        timestamp_ms, latest.timestamp + (latest.partition != number)
-    )  # between partitions, the later wins
+    # Between partitions, the later wins.
+    return max(timestamp_ms, latest.timestamp + (latest.partition != number))
 
 
 def report_stored(row: Record, topic_id: str) -> None:

@@ -86,9 +86,8 @@ def _current_values(
     schema, name, is_partitioned = table
     membership = catalog.membership(relation.oid, schema, name)
     published = (membership and membership.columns) or types
-    excluded = catalog.exclusions.current(
-        relation.oid, relation.name
-    )  # one may have taken a name from the log
+    # One may have taken a name from the log.
+    excluded = catalog.exclusions.current(relation.oid, relation.name)
     missing = [column for column in group[0].missing if column in published and column not in excluded]
     wanted = [{column: _as_input(change.row[column]) for column in keys} for change in group]
     head = (

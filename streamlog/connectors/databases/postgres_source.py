@@ -660,9 +660,8 @@ class PostgresSource(Source):
         """Yield tombstones for the rows that the position's tables no longer have, referencing tables first."""
         for table in reversed(catalog.referenced_first()):
             operations = table.membership.operations if self._publication and table.membership else ["delete"]
-            if (
-                table.root.oid in position.get("sweep", ()) and "delete" in operations
-            ):  # or the user keeps them
+            # Or the user keeps them.
+            if table.root.oid in position.get("sweep", ()) and "delete" in operations:
                 done = {**position, "sweep": [oid for oid in position["sweep"] if oid != table.root.oid]}
                 keys = read_keys(connection, table)
                 for records in self._deletions(table.relation, keys, None, now_ms_of(connection)):
@@ -743,9 +742,8 @@ class PostgresSource(Source):
         """Repeat the checks of the tables while streaming."""
         from psycopg.errors import LockNotAvailable
 
-        with suppress(
-            LockNotAvailable
-        ):  # the application is altering a table; the next check sees the result
+        # The application is altering a table; the next check sees the result.
+        with suppress(LockNotAvailable):
             position = self._checked(connection, catalog, position, "1s")
             self._is_checked = True
         return position

@@ -212,9 +212,8 @@ class PostgreSql(Database):
         base = without_domains(column.type)
         if isinstance(base, sa.Enum) and base is not column.type:
             return sa.literal_column(base.compile(dialect=self.engine.dialect))
-        if isinstance(base, (sa.JSON, sa.ARRAY, sa.types.NullType)) or is_money(
-            base
-        ):  # NullType: a composite
+        # NullType: a composite.
+        if isinstance(base, (sa.JSON, sa.ARRAY, sa.types.NullType)) or is_money(base):
             return sa.literal_column(self._column_type(connection, column)[0])
         return None
 
@@ -291,15 +290,13 @@ def _array(item: Converter, value: Any) -> list[Any]:
 
 
 def _single(value: Any) -> str:
-    return str(
-        column_values.to_decimal(value)
-    )  # a string takes the column's type, so a key compares equal after rounding
+    # A string takes the column's type, so a key compares equal after rounding.
+    return str(column_values.to_decimal(value))
 
 
 def _money(scale: int, value: Any) -> Decimal | str:
-    if isinstance(value, str) and not column_values.NUMBER.fullmatch(
-        value
-    ):  # in the server's format, such as $1,000.50
+    # In the server's format, such as $1,000.50.
+    if isinstance(value, str) and not column_values.NUMBER.fullmatch(value):
         if scale and re.search(rf"\.\d{{{scale}}}\d*[1-9]\d*\D*$", value):
             raise ValueError
         return value

@@ -598,9 +598,8 @@ class _Reader:
             # The count stays equal if one row replaces another.
             if not self._seen or (count == previous and not is_advancing):
                 return False
-            if (
-                count == 1 and self._last_key is not None
-            ):  # a statement's other columns may differ at each read
+            # A statement's other columns may differ at each read.
+            if count == 1 and self._last_key is not None:
                 pages = self._pages(connection, self._after)
                 return [_key_digest(row) for page in pages for row in page] != [self._last_key]
         return not (count == len(self._seen) == 1 and (self._is_unique or self._is_statement))

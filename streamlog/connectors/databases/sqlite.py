@@ -144,9 +144,8 @@ class Sqlite(Database):
         return column_values.converter_for(kind, default=_untyped)
 
     def parameter_type(self, kind: Any) -> Any:
-        return (
-            sa.types.NullType() if is_number_type(kind) else kind
-        )  # it would round large integers to floats
+        # It would round large integers to floats.
+        return sa.types.NullType() if is_number_type(kind) else kind
 
     def weigher(self, connection: Any, column: Any, collation: str | None) -> Weigher | None:
         is_untyped = isinstance(column.type, sa.types.NullType)

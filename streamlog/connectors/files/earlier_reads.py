@@ -149,9 +149,8 @@ class EarlierReads:
         return origin
 
     def _check_parsing(self, origin: Origin, here: Origin, logs: Iterable[Log]) -> None:
-        before = (
-            re.sub(" ?exclude=.*", "", origin.parsing) or "no format"
-        )  # stored origins may list the exclusions
+        # Stored origins may list the exclusions.
+        before = re.sub(" ?exclude=.*", "", origin.parsing) or "no format"
         if before.casefold() == here.parsing.casefold() or self._is_append:
             return
         for log in logs:

@@ -467,9 +467,8 @@ class Logs:
         position = log.last_mark.position
         if file.inode == log.inode or position >= MARK_BYTES:
             return True
-        if (
-            log.is_stopped and position and file.path == log.path
-        ):  # an editor has saved its repair as a new file
+        # An editor has saved its repair as a new file.
+        if log.is_stopped and position and file.path == log.path:
             return True
         if is_named_after(file.path, log.path):
             return position > 0 or not log.is_gone

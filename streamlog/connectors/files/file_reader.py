@@ -170,9 +170,8 @@ class FileReader:
                 has_more = self._fill(file, size)
                 if not self.position:
                     reject_known_formats(self._buffer)
-                if self.continues_line and self._buffer.startswith(
-                    (b"\n", b"\r\n")
-                ):  # it has only got its newline
+                # It has only got its newline.
+                if self.continues_line and self._buffer.startswith((b"\n", b"\r\n")):
                     self._lines += 1
                     self._advance(self._buffer.index(b"\n") + 1)
                 if not self.is_csv and b"\0" in self._buffer:

@@ -132,9 +132,8 @@ class RotatedFiles:
             was_rotated = len(numbers) != 1 or any(n in missing or logs[n].path != name for n in numbers)
             began = min([started, *(logs[n].written[0] + 1 for n in numbers if logs[n].written)])
             for file in files:
-                place = os.path.dirname(
-                    file.path
-                )  # `since` reflects only the log's directory and its children
+                # `since` reflects only the log's directory and its children.
+                place = os.path.dirname(file.path)
                 is_near = os.path.dirname(name) in (place, os.path.dirname(place))
                 if self._is_rotated(
                     file, logs, numbers, max(sinces[name], 0 if is_near else began), was_rotated

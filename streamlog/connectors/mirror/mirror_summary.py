@@ -56,9 +56,8 @@ def summarize(
             moved.append(f"{part.kind} {part.name!r}")
     owners = {*state, *(part.group for part in described if part.kind in ("application", "query"))}
     for name in _state_stores(source):
-        if re.sub(r"[~@]\d+$", "", name) not in owners and not name.startswith(
-            SCHEDULE_PREFIX
-        ):  # those are rebuilt
+        # Those are rebuilt.
+        if re.sub(r"[~@]\d+$", "", name) not in owners and not name.startswith(SCHEDULE_PREFIX):
             left.append(f"state store {name!r}")
     if is_remote(target):
         left += _lost_holds(source, topics)

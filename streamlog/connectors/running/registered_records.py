@@ -169,9 +169,8 @@ def _key_converter(
             found = versions(LOSSLESS.decode(data) if is_json else key, text)
             for other in scales.others(topic, key) if has_free_scales else ():
                 found.spellings.extend(versions(other, text).spellings)
-        elif (
-            times or canonical is not None or has_binary_key(record)
-        ):  # with versions, a string counts as text
+        elif times or canonical is not None or has_binary_key(record):
+            # With versions, a string counts as text.
             found = KeyVersions([text])
         else:
             return record

@@ -623,9 +623,8 @@ class _Destination:
         if others or original.partition < 0:
             return bool(others)
         partition = self._cluster.topic(self._topic)[original.partition]
-        return (
-            partition.log_start_offset <= offset < partition.high_watermark
-        )  # compaction removed a tombstone
+        # Compaction removed a tombstone.
+        return partition.log_start_offset <= offset < partition.high_watermark
 
     def converted(self, record: Record, where: str) -> Record:
         """Convert a row that an import has rejected, as the import would now. Raise `ConfigError` if it is unfit."""

@@ -67,9 +67,8 @@ class SinkHistory:
             consumer.seek(tp, max(start, consumer.beginning_offsets([tp])[tp]))
             last = consumer.end_offsets([tp])[tp]
             end = last if end is None else min(end, last)
-            while (
-                consumer.position(tp) < end
-            ):  # also while the connector stops, since its last write needs them
+            # Also while the connector stops, since its last write needs them.
+            while consumer.position(tp) < end:
                 polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
                 own = records_for(SINK_PREFIX + self._connector.name, polled)
                 yield [record for record in own if record.offset < end]

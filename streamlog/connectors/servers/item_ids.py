@@ -77,9 +77,8 @@ class ItemIds:
         }
         if (self._paths[1:] or (is_dated and is_open_ended)) and not declaration_of(cluster, topic):
             self._rows = self._described((state[LIST], "items"))
-            if others == {state[LIST]} and not descriptions_of(
-                cluster, topic
-            ):  # the same list without a period
+            # The same list without a period.
+            if others == {state[LIST]} and not descriptions_of(cluster, topic):
                 describe(cluster, topic, replace(self._rows, source=name))
         self._destination.describe(topic, self._rows)
         if others and (is_dated or VERSION_FIELD not in state):

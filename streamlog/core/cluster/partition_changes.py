@@ -188,9 +188,8 @@ def _elect_with_elr(
     leader, is_unclean = choose_leader(last_leader, wanted.replicas, offline.electable, is_active, election)
     if leader == NO_LEADER:
         return offline
-    if (
-        is_unclean or not elr
-    ):  # without an ELR, the last known leader was elected, which may have lost records
+    # Without an ELR, the last known leader was elected, which may have lost records.
+    if is_unclean or not elr:
         return _with_unclean_leader(wanted, leader)
     return replace(
         wanted, leader=leader, isr=(leader,), elr=without(elr, [leader]), last_known_leader=NO_LEADER

@@ -136,9 +136,8 @@ class TransactionMachine(Machine):
         """
         state = self.state
         if state is not None and state.state is State.ONGOING:
-            left_ms = min(
-                state.started_ms + state.timeout_ms - wall_ms, state.timeout_ms
-            )  # the wall clock may have been set back
+            # The wall clock may have been set back.
+            left_ms = min(state.started_ms + state.timeout_ms - wall_ms, state.timeout_ms)
             self.deadline_ms = now_ms + (left_ms if can_end else 0)
 
     def fork(self) -> Any:

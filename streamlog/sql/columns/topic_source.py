@@ -650,9 +650,8 @@ class TopicSource:
         has_cells = name in self._in_values and "headers" in values.fields(name)
         decoders = type(values).__name__, type(self._entire_values).__name__
         way = decoders, has_cells, self._field(name), name in self._pseudo
-        return repr(
-            (name, self.columns[name], way, is_marking.get(), self.is_ksqldb)
-        )  # a string keeps its hash
+        # A string keeps its hash.
+        return repr((name, self.columns[name], way, is_marking.get(), self.is_ksqldb))
 
     def clean_column(self, name: str, part: Columns) -> Column | None:
         """Decode one column. Return None if `block` could report anything about it."""
@@ -763,9 +762,8 @@ class TopicSource:
         are_current = read is not None and self.current_rows is not None  # a scan reads those
         source = self
         if self.event_time is not None and "timestamp" not in fields and not self.is_ksqldb:
-            source = copy(
-                self
-            )  # A query that does not use the event time also gets the records that lack one.
+            # A query that does not use the event time also gets the records that lack one.
+            source = copy(self)
             source.event_time = None
         select = source._rows if self.is_table and not (follows or are_current) else source._timed_parts
         for part in select(fields, read or partial(self._parts, follows=follows)):

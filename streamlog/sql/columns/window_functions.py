@@ -172,9 +172,8 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
         list(compute(argument)) for argument in node.arguments if not isinstance(argument, syntax.Star)
     ]
     order = [compute(item.expression) for item in node.order_by]
-    if node.span is not None and str in map(
-        type, order[0]
-    ):  # Text order is not time order across UTC offsets.
+    # Text order is not time order across UTC offsets.
+    if node.span is not None and str in map(type, order[0]):
         order[0] = [to_timestamp(value) if type(value) is str else value for value in order[0]]
     sort_keys = list(zip(*map(with_one_nan, order), strict=True))
     groups = keys_of([compute(expression) for expression in node.partition_by], count)

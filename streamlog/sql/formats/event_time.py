@@ -98,9 +98,8 @@ def _milliseconds(value: SqlValue, pattern: str | None) -> int | None:
         return None
     try:
         if pattern is not None and not isinstance(value, date):
-            value = java_parse(
-                str(value), pattern
-            )  # A field such as 20260105 may have been read as a number.
+            # A field such as 20260105 may have been read as a number.
+            value = java_parse(str(value), pattern)
         time_ms = to_ms(float(value) if isinstance(value, Decimal) else value)
     except (ValueError, TypeError, LookupError, OverflowError):
         return None

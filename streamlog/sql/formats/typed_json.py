@@ -69,7 +69,6 @@ def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:
         >= type.precision - type.scale
     ):
         return None
-    present = iter(
-        rounded if all(rounded) else [number or number.copy_abs() for number in rounded]
-    )  # no negative zero
+    # No negative zero.
+    present = iter(rounded if all(rounded) else [number or number.copy_abs() for number in rounded])
     return list(present) if len(exact) == len(strings) else [text and next(present) for text in strings]

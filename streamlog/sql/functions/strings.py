@@ -65,9 +65,8 @@ def _character(code: int | str) -> str | None:
     if isinstance(code, str) and not _ESCAPES.fullmatch(code):
         return None
     units = code.encode().decode("unicode_escape") if isinstance(code, str) else chr(code)
-    return units.encode("utf-16", "surrogatepass").decode(
-        "utf-16"
-    )  # Joins a pair and rejects a lone surrogate.
+    # Joins a pair and rejects a lone surrogate.
+    return units.encode("utf-16", "surrogatepass").decode("utf-16")
 
 
 def _mask(

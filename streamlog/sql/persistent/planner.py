@@ -247,9 +247,8 @@ class Planner:
             topic = self.topic(name, None, before, self._reading(name, use, may_be_table=True))
         else:
             raise self._unknown(text, source)
-        topic.keeps_copies = (
-            COPY_PREFIX in statements
-        )  # A query that names their headers handles them itself.
+        # A query that names their headers handles them itself.
+        topic.keeps_copies = COPY_PREFIX in statements
         query = use.query or (query_of(before) if before is not None and before.query else None)
         is_stored = before is not None and before.query and topic.name in self.inputs(before)
         apply_output_types(topic, query, before if is_stored else None)

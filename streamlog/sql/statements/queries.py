@@ -119,9 +119,8 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
         raise error_at(text, statement.at, statement.width, message)
     decision, _ = split_decision(text, statement, statement.options)
     entry = before = upgraded(context, entry)
-    if (
-        statement.what == "REBUILD"
-    ):  # The stores of the join get other signatures, so a crash cannot mix the two.
+    # The stores of the join get other signatures, so a crash cannot mix the two.
+    if statement.what == "REBUILD":
         entry = replace(entry, key_forms=replace(entry.key_forms, has_raw_uuids=False), earlier_rules=[])
     state = StoredState(context, entry)
     problem = None

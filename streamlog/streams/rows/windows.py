@@ -264,9 +264,8 @@ def _split_by_row(
     times = running_max(timestamps, now_ms)
     by_start: dict[int, list[int]] = {}
     lowest, highest = span
-    if (
-        highest - lowest <= size and max(map(sub, times, timestamps)) <= windows.grace_ms
-    ):  # few windows, nothing late
+    # Few windows, nothing late.
+    if highest - lowest <= size and max(map(sub, times, timestamps)) <= windows.grace_ms:
         for start in range(windows.starts(lowest)[0], highest + 1, advance):
             end = start + size
             chosen = [index for index, timestamp in enumerate(timestamps) if start <= timestamp < end]

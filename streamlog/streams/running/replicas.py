@@ -174,9 +174,8 @@ class Replicas:
             }
         if topic_id != self._topic_id:
             if self._spec.source_topic is None and topic_id != self._program.run.log_ids.get(self.topic):
-                check_meaning(
-                    self._program, self.cluster, self._spec.name
-                )  # no engine has checked this changelog
+                # No engine has checked this changelog.
+                check_meaning(self._program, self.cluster, self._spec.name)
             self._topic_id = topic_id
         self._replicas = {
             number: replica

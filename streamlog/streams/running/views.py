@@ -289,9 +289,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             return max(times, default=-1)
 
         last_ms = self._read(last_evicted_ms)
-        if (
-            not self._spec.is_lasting
-        ):  # otherwise an old window outlasts later ones if it has had a late record
+        # Otherwise an old window outlasts later ones if it has had a late record.
+        if not self._spec.is_lasting:
             last_ms = min([last_ms, *(window.start_ms - 1 for window in found)])
         if last_ms < 0:
             return

@@ -90,9 +90,8 @@ def _shape_of(values: list[Any], levels: int) -> TypeShape | None:
         return None
     names = list(present[0])
     columns: dict[Any, list[Any]]
-    if list(chain.from_iterable(present)) == names * len(
-        present
-    ):  # All dicts have the same fields in one order.
+    # All dicts have the same fields in one order.
+    if list(chain.from_iterable(present)) == names * len(present):
         columns = {name: cells[at :: len(names)] for at, name in enumerate(names)}
     else:
         names = list(dict.fromkeys(chain.from_iterable(present)))

@@ -143,9 +143,8 @@ class _Processor:
                 task.faults.judge_tick(task.partition, timestamps[index], error, str(self._node))
 
         times = timestamps if state is None else running_max(timestamps, max(state.now_ms, task.committed_ms))
-        if (
-            state is not None and times and times[-1] > task.ceiling_ms
-        ):  # a wrong clock must not expire entries
+        # A wrong clock must not expire entries.
+        if state is not None and times and times[-1] > task.ceiling_ms:
             times = [min(time, max(task.ceiling_ms, state.now_ms)) for time in times]
         return _rows(apply_calls(state, zip(times, count(), rows.shown), call, fail))
 

@@ -107,9 +107,8 @@ class ReorderBuffer(PartitionBuffer):
         if self.columns is not None:
             columns, times = _concatenate(self.columns, columns), self._times + times
         if times != sorted(times):
-            indexes = sorted(
-                range(len(times)), key=times.__getitem__
-            )  # stable: equal times stay in offset order
+            # Stable: equal times stay in offset order.
+            indexes = sorted(range(len(times)), key=times.__getitem__)
             columns, times = _select(columns, indexes), [times[index] for index in indexes]
         self.columns, self._times = columns if times else None, times
 

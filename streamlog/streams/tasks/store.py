@@ -316,9 +316,8 @@ class Store(StreamTime):
         self, first_ms: int = 0, last_ms: int = UNLIMITED
     ) -> Iterator[tuple[int, Mapping[bytes, Value]]]:
         """Yield the start and the entries of each window in a range of starts, in order. Any thread may call this."""
-        recent = dict(
-            self.windows
-        )  # first, because a window is added to the archive before it is removed here
+        # First, because a window is added to the archive before it is removed here.
+        recent = dict(self.windows)
         for window in self._archived(first_ms, last_ms):
             if window.start_ms not in recent:
                 yield window.start_ms, window

@@ -356,9 +356,8 @@ def export_records(name: str) -> Response:
                     yield from (export.as_csv if kind == "csv" else export.as_json_lines)(
                         export.COLUMNS, rows
                     )
-                check_topics(
-                    site.cluster, {name: topic.topic_id}
-                )  # break off a download that may be incomplete
+                # Break off a download that may be incomplete.
+                check_topics(site.cluster, {name: topic.topic_id})
         finally:
             site.exports.discard(cancellation)
 

@@ -223,9 +223,8 @@ def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
     header = dict(record.headers).get(f"__{part}_schema_id") or b""
     framed = header + raw
     start = _GUID_BYTES if framed[0] else _ID_BYTES
-    if decoded.schema.type != "JSON" and sorted(unedited) != sorted(
-        framed[start:]
-    ):  # maps have no fixed order
+    # Maps have no fixed order.
+    if decoded.schema.type != "JSON" and sorted(unedited) != sorted(framed[start:]):
         raise BadRequest(
             f"The {part} has data that its JSON does not show, such as the branch of a union, so editing it "
             "could change other fields. To send it anyway, choose the format that uses the latest schema."

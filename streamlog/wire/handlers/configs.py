@@ -175,9 +175,8 @@ def topic_entries(cluster: BrokerCluster, name: str) -> list[Message]:
         dotted = option.dotted
         given = [_synonym(dotted, values.get(dotted), DYNAMIC_TOPIC_CONFIG)] if dotted in own else []
         inherited = of_brokers(names[TOPIC_DEFAULTS[option.name]]) if option.name in TOPIC_DEFAULTS else []
-        if (
-            given or option.name in TOPIC_DEFAULTS
-        ):  # an option that Kafka lacks is listed only where it is set
+        # An option that Kafka lacks is listed only where it is set.
+        if given or option.name in TOPIC_DEFAULTS:
             entries.append(_entry(option, values.get(dotted), [*given, *inherited]))
     known = {reported.dotted for reported in TOPIC_OPTIONS}
     others = [ReportedOption(dotted) for dotted in TopicConfig.without_effect(own) if dotted not in known]

@@ -133,9 +133,8 @@ class CatalogueEntry(msgspec.Struct):
             target_class=self.target_class,
             later_fields=self.later_fields,
         )
-        if (
-            self.query and known.kind == "TABLE" and known.keys.format == "KAFKA"
-        ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
+        # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
+        if self.query and known.kind == "TABLE" and known.keys.format == "KAFKA":
             return msgspec.structs.replace(known, keys=msgspec.structs.replace(known.keys, format="PLAIN"))
         return known
 

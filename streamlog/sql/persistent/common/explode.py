@@ -146,9 +146,8 @@ def _for_each(expression: syntax.Expression, calls: Sequence[syntax.Call]) -> sy
         array = arrays[fingerprint(node)]
         if any(isinstance(part, syntax.Call) for part in parts_of(array)):  # Compute it only once per row.
             return syntax.Name(names[fingerprint(node)], at=node.at, width=node.width)
-        return syntax.Item(
-            array, syntax.Name("element index"), at=node.at, width=node.width
-        )  # Keeps the type.
+        # Keeps the type.
+        return syntax.Item(array, syntax.Name("element index"), at=node.at, width=node.width)
 
     function = syntax.Lambda(
         ("element index", *names.values()), changed(expression, element), at=at, width=width

@@ -140,9 +140,8 @@ class RowExpressions:
         text = ", ".join(written(expression, self._parameters) for expression in expressions)
         if len(computes) == 1:
             if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
-                return StreamExpression(
-                    text, self.compute(expressions[0])
-                )  # Tables store BYTES keys unencoded.
+                # Tables store BYTES keys unencoded.
+                return StreamExpression(text, self.compute(expressions[0]))
             return StreamExpression(text, computes[0])
 
         def several(rows: list[Any]) -> list[Any]:

@@ -138,9 +138,8 @@ class Replacement:
         self.keeps_earlier_rows = after.declared.kind == "TABLE" and is_outdated and not self.rebuilds
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
-        is_accepted = self._decision.on_change == ACCEPT or bool(
-            conflicts
-        )  # A conflict has needed a decision.
+        # A conflict has needed a decision.
+        is_accepted = self._decision.on_change == ACCEPT or bool(conflicts)
         if after.declared.kind == "STREAM" and not is_accepted and not context.planner.is_ksqldb(after):
             after.edited_columns = sorted({*before.edited_columns, *self._edited_columns()})
         if self.is_edited and decision.on_change != ACCEPT and (gap := describe_gap(context, after)):

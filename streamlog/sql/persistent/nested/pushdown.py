@@ -122,9 +122,8 @@ def _unchanged_columns(relation: Relation) -> Mapping[str, str]:
         return relation.copies
     if isinstance(relation, (Union, Distinct)):
         return {name: name for name in relation.columns}
-    if isinstance(
-        relation, Group
-    ):  # A condition between Windows and Group would keep them from being combined.
+    # A condition between Windows and Group would keep them from being combined.
+    if isinstance(relation, Group):
         keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
         return {name: key for name, key in keys.items() if key not in WINDOW_TYPES}
     if isinstance(relation, Windows) and relation.window.kind != "SESSION":

@@ -41,9 +41,8 @@ def upgraded(context: Context, entry: CatalogueEntry) -> CatalogueEntry:
         return current is None or not current.is_outdated or is_converted(cluster, entry.name, version)
 
     if state.program.topology.stores:
-        context.group(entry).wait_until_stopped(
-            unless=is_done
-        )  # On Kafka, an earlier release may still run it.
+        # On Kafka, an earlier release may still run it.
+        context.group(entry).wait_until_stopped(unless=is_done)
     if state.program.topology.stores and not is_done():
         changes_rows = any(rule != LOST_ZONES for rule in new.earlier_rules)
         if changes_rows and state.owns_table:  # A row that the old rules let in may never be retracted.
