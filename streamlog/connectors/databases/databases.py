@@ -176,6 +176,9 @@ class Database:
     def set_constraints(self, connection: Any, mode: str) -> None:
         """Make the deferrable constraints DEFERRED or IMMEDIATE."""
 
+    def order_deletes(self, connection: Any, connector: str, deletes: bool) -> None:
+        """Make a transaction that `deletes` wait for the rows that the connector's other workers are inserting."""
+
     def restore_foreign_keys(self) -> None:
         """Undo `without_foreign_keys` after its transaction."""
 

@@ -8,6 +8,7 @@ from datetime import date, timezone
 from decimal import Context, Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
+from zlib import crc32
 
 from streamlog.connectors.databases import column_values
 from streamlog.connectors.databases.column_values import Converter
@@ -120,6 +121,11 @@ class PostgreSql(Database):
 
     def set_constraints(self, connection: Any, mode: str) -> None:
         connection.exec_driver_sql(f"SET CONSTRAINTS ALL {mode}")
+
+    def order_deletes(self, connection: Any, connector: str, deletes: bool) -> None:
+        # A DELETE does not wait for a row that has not been committed yet.
+        mode = "" if deletes else "_shared"
+        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock{mode}({crc32(connector.encode())})")
 
     def is_identifier(self, name: str) -> bool:
         return super().is_identifier(name) and len(name.encode()) <= 63  # a longer one would be truncated

@@ -29,7 +29,6 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
-from zlib import crc32
 
 import msgspec
 
@@ -780,12 +779,9 @@ class SqlSink(Sink):
         with self._database.transaction() as connection:
             if not positions:
                 self._database.begin(connection)
-            if self._contested and self._database.name == "postgresql":
-                # A DELETE would not wait for a row that another worker has inserted and not yet committed.
-                mode = "_shared" * all(record.value is not None for record in self._contested[0])
-                connection.exec_driver_sql(
-                    f"SELECT pg_advisory_xact_lock{mode}({crc32(self._connector.encode())})"
-                )
+            if self._contested:
+                deletes = any(record.value is None for record in self._contested[0])
+                self._database.order_deletes(connection, self._connector, deletes)
             self._store(connection, positions)
             if defers:
                 self._database.set_constraints(connection, "DEFERRED")
