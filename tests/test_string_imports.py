@@ -18,6 +18,7 @@ REASONS = {
     "backends/remote.py": "the Kafka backend needs an optional dependency",
     "cli/arguments.py": "loads only the command that is run",
     "client/arrow/export.py": "pyarrow is optional, and `schemas` decodes registered formats",
+    "client/arrow/csv_columns.py": OPTIONAL,
     "client/arrow/declared_columns.py": OPTIONAL,
     "client/cluster/connectors.py": "`Cluster.connectors` is implemented by `connectors`",
     "client/cluster/event_stores.py": "`Cluster.event_store` returns an object that is built on `Cluster`",

@@ -139,8 +139,7 @@ def as_read(row, topic, reader):
     """Return a row as a reader gives it. SQL's rows have declared UUIDs as objects, and the others as strings."""
     if reader not in ("pull", "push") or topic.startswith("import_"):
         return row
-    has_declared_key = topic.endswith("_uuid") and not topic.startswith("streams_")
-    names = ("reference", "key") if has_declared_key else ("reference",)
+    names = ("reference", "key") if topic.endswith("_uuid") else ("reference",)
     return row | {name: UUID(row[name]) for name in names}
 
 

@@ -23,9 +23,11 @@ def test_star_with_using(cluster, query, expected):
     assert both_ways(cluster, f"SELECT {query}", "TABLE") == expected
 
 
-def test_lookup_in_an_aggregated_table_warns(cluster):
+def test_lookup_in_a_table_that_was_aggregated_earlier_warns(cluster):
+    cluster.sql(
+        "CREATE TABLE counts AS SELECT id, COUNT(*) AS total FROM s GROUP BY id; SELECT * FROM counts"
+    )
     cluster.sql("""
-        CREATE TABLE counts AS SELECT id, COUNT(*) AS total FROM s GROUP BY id;
         CREATE STREAM in_counts AS SELECT s.id, total FROM s JOIN counts c ON s.id = c.id;
         CREATE STREAM in_plain AS SELECT id, l FROM s JOIN a ON id = x;
         CREATE TABLE of_tables AS SELECT x, total FROM a JOIN counts ON id = x;

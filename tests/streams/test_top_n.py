@@ -15,7 +15,6 @@ from streamlog.streams import Streams, col, session, tumbling
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.steps.joins import stream_join
 from streamlog.testing.topology import TopologyDriver
-from streamlog.values.keys import NULL_KEY
 from tests.streams.driving import WAYS, drive, last_values
 
 EVERY_WAY = pytest.mark.parametrize(("way", "partitions"), list(zip(WAYS, (1, 4, 1, 4, 1), strict=True)))
@@ -99,7 +98,7 @@ def test_top_in_windows(way, partitions):
     for start in (0, 2000, 4000):
         own = [(key, value) for _, value, key, time in script if start <= time < start + 2000]
         for item in {value["item"] for _, value in own}:
-            key = f"{item}@{start}" if item else str(NULL_KEY + b"@%d" % start)
+            key = f"{item}@{start}" if item else rf"\xff@{start}"
             items[key] = [value for _, value in reversed(own) if value["item"] == item][:2]
         counts = sorted(
             map(list, Counter(key for key, _ in own).items()), key=lambda pair: (-pair[1], pair[0])

@@ -59,8 +59,8 @@ def test_flow_is_readable_without_the_owner_and_drops_a_reset_application(shop, 
     with streamlog.open(tmp_path, mode="r") as reader:
         assert ("application:shop", "topic:counts", "data") in edges(reader)
     with streamlog.open(tmp_path) as cluster:
-        application(cluster).reset()
-        assert edges(cluster) == set()
+        application(cluster).reset()  # it writes tombstones for the table's rows
+        assert edges(cluster) == {(f"producer:process {os.getpid()}", "topic:counts", "data")}
 
 
 def test_flow_shows_queries_groups_and_handlers(shop):
