@@ -138,11 +138,12 @@ def test_registered_record_is_sent_with_its_own_schema(cluster: streamlog.Cluste
     client.sample()
     for offset in range(3):
         resend(client, "t", offset)
-    edited = '{"id": 2, "kind": {"n": 1}}'
+    edited = '{"id": 2, "kind": {"-type": "shop.Credit", "n": 1}}'
     client.post("/topics/t/produce", value=edited, value_format="schema:0@0")
     header = f'["__value_schema_id", "{frame.hex()}"]'
     client.post("/topics/t/produce", value=edited, value_format="schema:0@2", headers=header)
-    assert "branch" in client.post("/topics/t/produce", 400, value=edited, value_format="schema:0@1").text
+    untagged = '{"id": 2, "kind": {"n": 1}}'
+    assert "-type" in client.post("/topics/t/produce", 400, value=untagged, value_format="schema:0@1").text
     client.post("/topics/t/produce", 400, value='{"id": "x"}', value_format="schema:0@0")
     sent = [(one.value, one.headers) for one in cluster.topic("t")[0].read()]
     assert sent[3:] == [*sent[:3], (frame + b"\4\0\2", ()), (b"\4\0\2", sent[2][1][:1])]
