@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+import re
 from decimal import Decimal
 from pathlib import Path
 
@@ -45,6 +46,9 @@ def test_only_errors_and_wrong_results_have_changed():
             released = RELEASED[case][output]
             if released == outputs.ERROR:
                 assert result.endswith(outputs.WARNS) or is_lossless(case, result), (case, output)
+            elif "double" in released and "string" in result and re.search(r"\d{16}", "".join(case)):
+                assert "arrow" in output or "table" in output  # a double cannot hold every such integer
+                assert result.endswith(outputs.WARNS)
             else:  # Arrow took a number for a time or rounded it, without a warning
                 assert "arrow" in output or "table" in output
                 assert case[1].startswith(("double:", "decimal:")) or case[1] == f"integer:{outputs.LONG}"
