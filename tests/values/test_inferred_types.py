@@ -1,6 +1,6 @@
 """Each output gives a field the type and values that release 816661c3 gave it, as `inferred_types.txt` lists them.
 
-`changed_types.txt` has the results that differ. Each replaces an error, or a number that was changed silently.
+`changed_types.txt` has the results that differ. Each replaces an error, a changed number or a sink's layout.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def is_lossless(case, result):
     stored = json.loads(result[result.index(" [") :].replace('"Decimal ', '"'))
     return all(
         Decimal(value) == Decimal(given) if given.lstrip("-").isdigit() else float(value) == float(given)
-        for given, value in zip(case, stored, strict=True)
+        for given, value in zip((cell.rpartition(":")[2] for cell in case), stored, strict=True)
         if given != "null"
     )
 
@@ -46,6 +46,10 @@ def test_only_errors_and_wrong_results_have_changed():
             released = RELEASED[case][output]
             if released == outputs.ERROR:
                 assert result.endswith(outputs.WARNS) or is_lossless(case, result), (case, output)
+            elif output.startswith(
+                ("sqlite", "parquet")
+            ):  # a sink keeps rows of nulls, and widens its columns
+                assert len(json.loads(result[result.index(" [") :].removesuffix(outputs.WARNS))) == len(case)
             elif "double" in released and "string" in result and re.search(r"\d{16}", "".join(case)):
                 assert "arrow" in output or "table" in output  # a double cannot hold every such integer
                 assert result.endswith(outputs.WARNS)
