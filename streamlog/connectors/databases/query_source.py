@@ -35,7 +35,7 @@ from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.other_databases import is_same_database, join_other_databases
 from streamlog.connectors.databases.seen_rows import SeenRows
 from streamlog.connectors.databases.source_dialects import (
-    ALL_COLUMNS,
+    all_columns,
     as_double,
     correct_types,
     shortest_single,
@@ -682,7 +682,7 @@ class _Reader:
         return sa.select(what).select_from(self._from).where(*conditions)
 
     def _rows(self, *conditions: Any) -> Any:
-        return self._query(ALL_COLUMNS, *conditions).add_columns(
+        return self._query(all_columns(), *conditions).add_columns(
             *self._invisible, *map(as_double, self._rounded)
         )
 

@@ -10,6 +10,7 @@ import re
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cache
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -63,13 +64,14 @@ LOCK_MS_MAX: Final = 4_000
 _LOCK_CHECK_STEPS: Final = 1_000_000
 
 
-class _Uncached(sa.TextClause):  # type: ignore[misc]
-    """A text that keeps a statement out of SQLAlchemy's cache, which would keep the columns of its first result."""
+@cache
+def all_columns() -> Any:
+    """Return a `*` that keeps its statement out of SQLAlchemy's cache, which would keep its first result's columns."""
 
-    inherit_cache = False
+    class Uncached(sa.TextClause):  # type: ignore[misc]
+        inherit_cache = False
 
-
-ALL_COLUMNS: Final = _Uncached("*")
+    return Uncached("*")
 
 
 class SourceDialect:
@@ -105,7 +107,7 @@ class SourceDialect:
         self, connection: Any, rows: Any, invisible: Iterable[Any] = ()
     ) -> dict[str, str | None]:
         """Return the type of each column of a table or subquery, including a result of `invisible_columns`."""
-        with connection.execute(sa.select(ALL_COLUMNS, *invisible).select_from(rows).limit(0)) as result:
+        with connection.execute(sa.select(all_columns(), *invisible).select_from(rows).limit(0)) as result:
             return {
                 column[0]: self._type(column[1], column[4], column[5]) for column in result.cursor.description
             }
@@ -169,7 +171,7 @@ class _Sqlite(SourceDialect):
         self, connection: Any, rows: Any, invisible: Iterable[Any] = ()
     ) -> dict[str, str | None]:
         # The driver does not report declared types, but a view inherits them.
-        select = sa.select(ALL_COLUMNS).select_from(rows).compile(connection)
+        select = sa.select(all_columns()).select_from(rows).compile(connection)
         execute_raw(f"CREATE TEMP VIEW streamlog_types AS {select}", connection)
         try:
             columns = execute_raw("PRAGMA temp.table_info(streamlog_types)", connection).all()
@@ -293,7 +295,7 @@ class _MySql(SourceDialect):
         return [sa.column(name) for name in names if name.lower() in wanted]
 
     def rounded_columns(self, connection: Any, table: Any) -> list[str]:
-        with connection.execute(sa.select(ALL_COLUMNS).select_from(table).limit(0)) as result:
+        with connection.execute(sa.select(all_columns()).select_from(table).limit(0)) as result:
             return [column[0] for column in result.cursor.description if column[1] == _MYSQL_FLOAT]
 
     def _type(self, code: int, precision: int | None, scale: int | None) -> str | None:

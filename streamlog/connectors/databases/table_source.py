@@ -36,7 +36,7 @@ from streamlog.connectors.databases.other_databases import is_file, is_same_data
 from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
 from streamlog.connectors.databases.query_source import ID, ROWS_MAX, SPOOL_BYTES_MAX, as_key
 from streamlog.connectors.databases.source_dialects import (
-    ALL_COLUMNS,
+    all_columns,
     as_double,
     correct_types,
     shortest_single,
@@ -441,7 +441,7 @@ class TableSource(Source):
         """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
         order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
         doubles = list(map(as_double, table.rounded))
-        select = sa.select(ALL_COLUMNS, *table.invisible, *doubles).order_by(*order)
+        select = sa.select(all_columns(), *table.invisible, *doubles).order_by(*order)
         counts: Counter[int] = Counter()
         previous = None
         with (
