@@ -1,4 +1,4 @@
-"""The columns of joins with USING, and the warnings of joins."""
+"""The columns of joins with USING, and join keys of several types."""
 
 from __future__ import annotations
 
@@ -21,24 +21,6 @@ from tests.sql.typed_records import both_ways, rows, write
 )
 def test_star_with_using(cluster, query, expected):
     assert both_ways(cluster, f"SELECT {query}", "TABLE") == expected
-
-
-def test_lookup_in_a_table_that_was_aggregated_earlier_warns(cluster):
-    cluster.sql(
-        "CREATE TABLE counts AS SELECT id, COUNT(*) AS total FROM s GROUP BY id; SELECT * FROM counts"
-    )
-    cluster.sql("""
-        CREATE STREAM in_counts AS SELECT s.id, total FROM s JOIN counts c ON s.id = c.id;
-        CREATE STREAM in_plain AS SELECT id, l FROM s JOIN a ON id = x;
-        CREATE TABLE of_tables AS SELECT x, total FROM a JOIN counts ON id = x;
-        CREATE TABLE latest AS SELECT s.id, total FROM s JOIN (SELECT * FROM counts) c ON s.id = c.id
-    """)
-    (warning,) = cluster.sql("SELECT * FROM in_counts").warnings
-    assert "(SELECT * FROM counts)" in warning.message
-    assert not any(
-        cluster.sql(f"SELECT * FROM {name}").warnings for name in ("in_plain", "of_tables", "latest")
-    )
-    assert rows(cluster, "SELECT * FROM latest ORDER BY id") == [(1, 1), (2, 1), (3, 1), (4, 1)]
 
 
 def test_join_of_booleans_numbers_and_strings(cluster):

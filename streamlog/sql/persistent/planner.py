@@ -572,7 +572,7 @@ class Planner:
     def _lost_versions(self, view: str) -> set[int]:
         writers = self.feeding([view])
         if any(combines_rows(query_of(writer)) for writer in writers):
-            return set()  # `CatchUp` reports the lookups in aggregates
+            return set()  # `check_lookups` covers the lookups in aggregates
         with suppress(AuthorizationError, UnknownTopicOrPartitionError):
             return {
                 until_ms

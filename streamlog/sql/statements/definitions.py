@@ -45,6 +45,7 @@ from streamlog.sql.persistent.upgrade.steps import upgraded
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.leftovers import check_leftovers
+from streamlog.sql.statements.lookup_history import check_lookups
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
     register_schemas,
@@ -186,6 +187,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     context.set_policy(text, made, entry, policy)
     if before is None:
         entry.has_earlier_rows = check_leftovers(context, text, made, entry, decision)
+    if not decision.allow_loss:
+        check_lookups(context, text, made, entry, before)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
@@ -282,7 +285,6 @@ def _start(
             # No rows were replaced, so the readers still run. They must restart before the new query writes.
             context.catalogue.put(entry.name, replace(entry, is_paused=True))
             context.restart_readers(entry)
-    context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     if made.kind == "TABLE" and replacement is None and (waiting := waiting_views.get()) is not None:
         waiting.append(entry.name)

@@ -47,6 +47,7 @@ from streamlog.sql.statements.definitions import (
     warn_if_different,
 )
 from streamlog.sql.statements.leftovers import check_leftovers, earlier_inserts
+from streamlog.sql.statements.lookup_history import check_lookups
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Column, Parameters, SqlValue
 
@@ -226,7 +227,8 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     )
     context.set_policy(text, made, entry, policy)
     check_leftovers(context, text, made, entry, decision)
-    context.catch_up_queries.note_history(entry)
+    if not decision.allow_loss:
+        check_lookups(context, text, made, entry, None)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")

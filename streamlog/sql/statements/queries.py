@@ -149,7 +149,6 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
             is_done = state.rebuild(decision.allow_loss, include_late)
             is_paused = entry.is_paused and entry.unfinished_query is None
             entry = replace(entry, has_earlier_rows=False, is_paused=is_paused, unfinished_query=None)
-    context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
     return is_done

@@ -61,8 +61,6 @@ class QueryStatus(msgspec.Struct, frozen=True, omit_defaults=True):
     """The number of requests to emit the results that only wait for idle partitions."""
     released: dict[str, int] = {}
     """The latest such request that was executed, by partition."""
-    early_tables: tuple[str, ...] = ()
-    """The computed tables that had input before the query began to look them up, and so lack some updates."""
 
     def plus(self, later: QueryStatus) -> QueryStatus:
         """Return this status with the counts of `later` added."""

@@ -1,7 +1,6 @@
 """Find the lookups of a stream's records in tables that queries compute.
 
-A query without subqueries then writes every update, and the lookups wait for it; see `workers/chains.py`. A nested
-query writes one update for each key and transaction, so a lookup as of an earlier time finds an older row, or none.
+Such a query then writes every update, and the lookups wait for it; see `workers/chains.py`.
 """
 
 from __future__ import annotations

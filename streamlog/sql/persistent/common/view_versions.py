@@ -20,15 +20,16 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 
-def _timestamps(cluster: Cluster, topic: str) -> Counter[int]:
+def timestamps_of(cluster: Cluster, topic: str) -> Counter[int]:
+    """Count the committed records of a topic by their timestamp."""
     parts = read_committed(cluster, topic, {}, ("timestamp",))
     return Counter(timestamp for columns in parts for timestamp in columns.timestamps or ())
 
 
 def ends_of_lost_versions(cluster: Cluster, writer: str, topic: str, output: str) -> Iterator[int]:
     """Yield the time of each input record that may replace a version which the output lacks."""
-    given = _timestamps(cluster, topic)
-    written = _timestamps(cluster, output)
+    given = timestamps_of(cluster, topic)
+    written = timestamps_of(cluster, output)
     has_read_gaps = bool(written - given)
     committed = cluster.consumer_group(writer).offsets()
     finders = {tp: GapFinder(cluster, tp, 0) for tp in all_partitions(cluster, [topic])}

@@ -22,15 +22,11 @@ from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, SqlError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.execution import seen_revisions, warn
-from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import TOPIC
-from streamlog.sql.persistent.common.lookups import combines_rows
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import (
     Planner,
     can_hold_results,
-    is_flat,
-    is_simple,
     parsed_query,
     query_of,
 )
@@ -77,12 +73,6 @@ class _Confirmed(NamedTuple):
     chain: _Chain
     assignment: tuple[QueryWorker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""
-
-
-def _skips_updates(entry: CatalogueEntry) -> bool:
-    """Return whether an aggregating query writes only the last update of each key in a batch, even if it is looked up."""
-    query = query_of(entry)
-    return not is_simple(entry) or bool(query.order_by) or not is_flat(query)
 
 
 def describe_interruption(entry: CatalogueEntry) -> str:
@@ -137,7 +127,6 @@ class CatchUp:
                 pass
             done.add(entry.name)
             self._check_clock(entry)
-            self._check_lookups(entry)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
@@ -185,56 +174,6 @@ class CatchUp:
             target = entry.target(self.catalogue.find)
             if target is not None and target.declared.kind == "TABLE":
                 warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
-
-    def _computed_tables(self, entry: CatalogueEntry) -> dict[str, list[CatalogueEntry]]:
-        """Return the tables that a query looks up and that are computed from several rows, with those queries."""
-        if not _has_join(entry.query or ""):
-            return {}
-        tables = {
-            name: [writer for writer in self._planner.feeding([name]) if combines_rows(query_of(writer))]
-            for name in sorted(self._planner.lookups(entry))
-        }
-        return {name: writers for name, writers in tables.items() if writers}
-
-    def note_history(self, entry: CatalogueEntry) -> None:
-        """Note the tables that were computed before a new query that looks them up for existing records."""
-
-        def has_records(topics: Iterable[str]) -> bool:
-            return any(
-                partition.high_watermark for topic in topics for partition in self.cluster.topic(topic)
-            )
-
-        def has_begun(writer: CatalogueEntry) -> bool:
-            is_running = self.workers.get(writer.name) is not None or self._group(writer).runners()
-            return bool(is_running) or has_records([self._planner.output(writer)])
-
-        tables = self._computed_tables(entry)
-        with suppress(AuthorizationError, UnknownTopicOrPartitionError):
-            if not _has_join(entry.query or "") or self.cluster.consumer_group(entry.name).offsets():
-                return
-            outputs = {self._planner.output(writer) for writer in self._planner.feeding(list(tables))}
-            early = tuple(
-                name
-                for name, writers in tables.items()
-                if any(has_records(self._planner.inputs(writer)) and has_begun(writer) for writer in writers)
-            )
-            if early and has_records(set(self._planner.inputs(entry)) - outputs):
-                self.statuses.update(entry.name, lambda status: replace(status, early_tables=early))
-
-    def _check_lookups(self, entry: CatalogueEntry) -> None:
-        """Warn if a stream is joined with a table that lacks some of its earlier rows."""
-        for name, writers in self._computed_tables(entry).items():
-            if any(map(_skips_updates, writers)):
-                cause = "a nested query updates that table only once for each batch"
-            elif name in self.statuses.get(entry.name).early_tables:
-                cause = "until this query was created, that table was updated only once for each batch"
-            else:
-                continue
-            message = (
-                f"query {entry.name} looks up {name} as of each record's timestamp, but {cause}, so a record can "
-                f"find an older row or none. To match the latest rows, create a table that joins (SELECT * FROM {name})"
-            )
-            warn([ResultWarning(message, 0)])
 
     def _check_chain(self, entry: CatalogueEntry, done: set[str]) -> _Chain:
         """Read the progress of the queries upstream, and warn of stopped ones that hold results back.
@@ -288,11 +227,6 @@ class CatchUp:
 @lru_cache(1024)
 def _clock_in_condition(text: str) -> syntax.Call | None:
     return clock_in_condition(parsed_query(text))
-
-
-@lru_cache(1024)
-def _has_join(text: str) -> bool:
-    return any(isinstance(part, syntax.Join) for part in parts_of(parsed_query(text)))
 
 
 class _Wait:
