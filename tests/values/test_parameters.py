@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from streamlog.errors import SqlError
 from tests.values.topics import EAST
 from tests.values.topics import cluster as cluster
 
@@ -31,5 +32,16 @@ def test_parameter_matches_the_row_that_it_inserted(cluster, type, value):
     assert (len(list(found)), found.warnings) == (1, ())
 
 
-def test_parameter_without_a_sql_type_causes_a_warning(cluster):
-    assert "has no SQL type" in str(cluster.sql("SELECT 'a' = ?", object()).warnings)
+@pytest.mark.parametrize("value", [object(), {1}, range(2)], ids=lambda value: type(value).__name__)
+@pytest.mark.parametrize("condition", ["x = ?", "? <> x", "x IN (?)", "x < ?", "x BETWEEN 0 AND ?"])
+def test_parameter_without_a_sql_type_cannot_be_compared(cluster, condition, value):
+    cluster.sql("CREATE STREAM s (x INT) WITH (partitions=2); INSERT INTO s VALUES (1)")
+    cluster.sql(f"SELECT x FROM s WHERE {condition}", None)
+    with pytest.raises(SqlError, match=f"type {type(value).__name__} cannot be compared"):
+        cluster.sql(f"SELECT x FROM s WHERE {condition}", value)
+
+
+@pytest.mark.parametrize("value", [{1}, range(2)], ids=lambda value: type(value).__name__)
+def test_other_collections_can_be_searched(cluster, value):
+    found = cluster.sql("SELECT ARRAY_CONTAINS(?, 1), ARRAY_CONTAINS(?, 2)", value, value)
+    assert (list(found), found.warnings) == ([(True, False)], ())

@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from decimal import Decimal
+from numbers import Number
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -35,6 +36,7 @@ from streamlog.sql.functions.types import (
     STRING,
     TEMPORAL,
     TIMESTAMP,
+    UNKNOWN,
     SqlType,
     cast,
     common,
@@ -127,6 +129,9 @@ class Coercion:
     ) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with, in an IN list or by their order."""
         first, *others = self.together(nodes)
+        for node, operand in zip(nodes, [first, *others], strict=True):
+            if isinstance(node, syntax.Parameter) and operand.type == UNKNOWN:
+                self._check_parameter(node)
         if first.type == BOOLEAN and all(other.type.is_number for other in others):
             # The result of a persistent query no longer shows that its column came from such a database.
             is_flag = all(self.written(node) in (0, 1) for node in nodes[1:])
@@ -145,6 +150,15 @@ class Coercion:
                 operand if operand.type.name in MOMENTS else self.as_string(operand) for operand in operands
             ]
         return self.as_times(nodes, operands, is_ordered)
+
+    def _check_parameter(self, node: syntax.Parameter) -> None:
+        """Raise SqlError if a parameter of unknown type can equal no stored value."""
+        scope = self._compiler.scope
+        if not isinstance(value := scope.parameters[node.number], Number | None):
+            message = (
+                f"a parameter of type {type(value).__name__} cannot be compared, because it has no SQL type"
+            )
+            raise scope.error(node, message)
 
     def as_times(
         self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression], is_ordered: bool = False

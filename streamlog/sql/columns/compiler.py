@@ -25,7 +25,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.rows import ResultWarning
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
@@ -35,7 +34,6 @@ from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope, ScopeColumn
 from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
-from streamlog.sql.execution import warn
 from streamlog.sql.functions import numeric, time_functions
 from streamlog.sql.functions.arrays import FOR_EACH
 from streamlog.sql.functions.constants import check_constants
@@ -194,16 +192,7 @@ class Compiler:
         name = f"p{node.number}"
         value = self.scope.parameters[node.number]
         self.names[name] = value
-        type = type_of_parameter(value)
-        if type == UNKNOWN and value is not None:
-            warn(
-                [
-                    ResultWarning(
-                        f"the parameter {value!r:.80} has no SQL type, so it equals no stored value", 1
-                    )
-                ]
-            )
-        return CompiledExpression(name, type, value is None)
+        return CompiledExpression(name, type_of_parameter(value), value is None)
 
     def name(self, node: syntax.Name) -> CompiledExpression:
         for names in reversed(self._locals):

@@ -18,7 +18,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from streamlog.client.reading.latest import selected
-from streamlog.client.rows import ResultWarning
 from streamlog.client.topics.stored_rows import Check
 from streamlog.columns import Columns
 from streamlog.errors import SqlError
@@ -28,7 +27,6 @@ from streamlog.sql.columns.file_types import with_file_types
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.parsing.tree_transforms import parts_of
 
@@ -277,13 +275,15 @@ class NewFields:
         return True
 
     def add_to_topic(self) -> bool:
-        """Add the collected fields to the topic's columns, and return whether the columns changed."""
-        examples = list(self._new.values())
+        """Add the collected fields to the topic's columns, and return whether the columns changed.
+
+        Raises:
+            SqlError: There are too many of them.
+        """
         if self._exceeds_limit:
-            examples = []
-            message = (
-                f"* omits fields of {self._topic.name}, such as {min(self._names)!r:.80}: more than {NEW_FIELDS_MAX} "
-                "are missing from its first records. Select them by name, or select rowvalue"
+            raise SqlError(
+                f"* cannot select all fields of {self._topic.name}: more than {NEW_FIELDS_MAX} are missing from its "
+                f"first records, such as {min(self._names)!r:.80}. Select fields by name, or select rowvalue"
             )
-            warn([ResultWarning(message, len(self._names))])
+        examples = list(self._new.values())
         return bool(examples) and self._topic.widen(examples)

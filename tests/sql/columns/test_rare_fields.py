@@ -93,11 +93,14 @@ def test_late_fraction_makes_division_exact_in_all_rows(cluster):
     assert list(cluster.sql("SELECT host FROM pings WHERE ms / 2 = 2")) == [("a",)]
 
 
-def test_star_warns_if_it_would_gain_too_many_columns(cluster, monkeypatch):
+def test_star_fails_if_it_would_gain_too_many_columns(cluster, monkeypatch):
     monkeypatch.setattr(rare_fields, "NEW_FIELDS_MAX", 2)
-    rows = cluster.sql("SELECT * FROM pings")
-    assert rows.columns == ("host", "ms")
-    assert "* omits fields of pings" in str(rows.warnings[0])
+    with pytest.raises(SqlError, match=r"\* cannot select all fields of pings: more than 2"):
+        cluster.sql("SELECT * FROM pings")
+    assert len(cluster.sql("SELECT rowvalue FROM pings")) == RECORDS
+    assert list(cluster.sql("SELECT COUNT(*) FROM pings")) == [(RECORDS,)]
+    assert len(cluster.sql("SELECT host FROM (SELECT * FROM pings)")) == RECORDS
+    assert len(cluster.sql("WITH p AS (SELECT * FROM pings) SELECT host FROM p")) == RECORDS
 
 
 @pytest.mark.parametrize(

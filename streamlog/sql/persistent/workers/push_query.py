@@ -61,10 +61,9 @@ Update = tuple[bytes | None, Row | None]
 
 NAME: Final = "result"
 """The name of the in-memory application and of its output topic."""
-OTHER_OFFSETS: Final = ResultWarning(
-    "rowoffset differs from the topic's offsets: a push query with an aggregate, join, DISTINCT or EXPLODE "
-    "numbers the records of each partition from 0, without gaps. Use a persistent query for the real offsets",
-    0,
+OTHER_OFFSETS: Final = (
+    "a push query with an aggregate, join, DISTINCT or EXPLODE cannot use rowoffset, because the offsets of its "
+    "input have gaps or do not start at 0; use a persistent query"
 )
 
 
@@ -132,7 +131,7 @@ class Changes(Rows):
         """The values that have become NULL and the records that have been skipped so far."""
         following = self._following
         problems = following.status.plus(QueryStatus(nulls=dict(following.nulls)))
-        return (*problems.warnings(), *following.notes)
+        return tuple(problems.warnings())
 
     def __repr__(self) -> str:
         return f"<Changes: {', '.join(self.columns)}>"
@@ -152,7 +151,6 @@ class PushConsumers:
         self.status = HEALTHY
         """The problems of the query's application, if it has one."""
         self.nulls = Reports()
-        self.notes: tuple[ResultWarning, ...] = ()
 
     def consumer(self, **options: Any) -> Consumer:
         """Create a consumer. After `end`, it is returned closed, and using it raises ClosedError."""
@@ -308,7 +306,7 @@ def _computed(
                 with collecting(faults.nulls):
                     _run(engine, following)
                 if uses_offsets and copying.has_other_offsets():
-                    following.notes = (OTHER_OFFSETS,)
+                    raise SqlError(OTHER_OFFSETS)
                 copying.delete_copies()
                 for key, row in _results(reading, results, persistent.names, traits):
                     if row is None:

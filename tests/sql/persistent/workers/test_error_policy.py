@@ -139,12 +139,12 @@ def test_values_that_become_null_are_counted(cluster, select, is_push):
     assert (warning.topic, warning.offset) == ("lines", 1)
 
 
-@pytest.mark.parametrize("deleted", [0, 1])
-def test_push_query_warns_if_its_offsets_differ_from_the_topic(cluster, deleted):
-    cluster.topic("lines")[0].delete_records(deleted)
-    rows = cluster.sql("SELECT MAX(rowoffset) AS last FROM lines EMIT CHANGES LIMIT 1")
-    assert len(list(rows)) == 1
-    assert ["rowoffset differs" in warning.message for warning in rows.warnings] == [True] * deleted
+def test_push_query_fails_if_its_offsets_would_differ_from_the_topic(cluster):
+    query = "SELECT MIN(rowoffset) AS first FROM lines EMIT CHANGES LIMIT 1"
+    assert list(cluster.sql(query)) == [(0,)]
+    cluster.topic("lines")[0].delete_records(1)
+    with pytest.raises(SqlError, match="cannot use rowoffset"):
+        list(cluster.sql(query))
 
 
 def test_push_query_skips_records_without_an_event_time_only_as_ksqldb(cluster):
