@@ -19,6 +19,8 @@ DESCRIBED_KEYS = {
     "tickets": STORES["tickets"][1],
     "carts": list(map(str, STORES["carts"][1])),
 }
+WITH_UUIDS_AS_TEXT = ("1fc93dee", "2b51ac24", "4654d721", "6f77554a", "9121895d", "ade8dc3c", "f7d9e60a")
+"""The releases whose views have an event store's UUID as a string."""
 
 
 @pytest.fixture(params=archives("events"), ids=lambda path: path.parent.name)
@@ -53,9 +55,12 @@ def test_histories_and_versions_are_kept(cluster):
             assert [event.value for event in store.read(key, after=history.version)] == [{"cents": 5}]
 
 
-def test_queries_add_to_the_stored_totals(cluster, is_described):
+def test_queries_add_to_the_stored_totals(cluster, archive, is_described):
     append_round(cluster, 2)
-    for name, keys in (DESCRIBED_KEYS if is_described else KEYS_AS_TEXT).items():
+    expected = dict(DESCRIBED_KEYS if is_described else KEYS_AS_TEXT)
+    if archive.parent.name not in WITH_UUIDS_AS_TEXT:
+        expected["carts"] = STORES["carts"][1]
+    for name, keys in expected.items():
         totals = sorted(map(tuple, cluster.sql(f"SELECT * FROM {name}_totals")))
         assert totals == list(zip(keys, [33, 63, 93, 123], strict=True))
 

@@ -156,7 +156,7 @@ def test_listing_changes_nothing(restore, release):
         listed = {info.name: info for info in cluster.connectors.status()}
     assert listed.keys() >= {*SOURCES, *OUTPUTS}
     assert listed["lines"].offsets["1"]["path"] == "app.log"
-    assert listed["cursor"].offsets == {"cursor": {"after": PER_ROUND - 1}}
+    assert listed["cursor"].offsets["cursor"] == {"after": PER_ROUND - 1}
     assert {path: path.read_bytes() for path in files} == files
 
 

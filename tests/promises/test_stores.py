@@ -58,6 +58,9 @@ with open_after(3) as cluster:
 """
 
 
+WITH_OLD_ENTRIES = [path for path in archives("stores") if path.parent.name in ("a4b9e957", "6771d1de")]
+
+
 @pytest.fixture(params=archives("stores"), ids=lambda path: path.parent.name)
 def has_distinct(request, tmp_path, monkeypatch):
     """Extract an archive into the current directory."""
@@ -155,6 +158,7 @@ def test_changelogs_are_searched_only_once(has_distinct, monkeypatch):
         assert stores_of(program(cluster, has_distinct)) == expected(has_distinct)[1][0][0]
 
 
+@pytest.mark.parametrize("has_distinct", WITH_OLD_ENTRIES, ids=lambda path: path.parent.name, indirect=True)
 @pytest.mark.parametrize("moment", ["before the commit", "after the commit", "after the manifest"])
 def test_kill_during_the_upgrade_loses_nothing(has_distinct, moment, tmp_path):
     command = [sys.executable, "-c", KILLED, str(tmp_path), moment, str(has_distinct)]

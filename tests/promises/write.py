@@ -43,6 +43,8 @@ from tests.promises.windows import start_windows
 
 LINE_CHARACTERS_MAX = 118
 WITHOUT_NESTED_QUERIES = ("a4b9e957",)
+EARLIER_RULES = ("descriptions", "exports", "semantics", "services", "sinks", "table-readers", "windows")
+"""The archives whose programs rely on the rules before 0.5.0. They are only written by name."""
 
 
 def readable(value: Any, indent: str = "") -> str:
@@ -97,7 +99,7 @@ def main(release: str, only: str | None = None) -> None:
         if only in (None, name):
             write_archive(folder / "behavior" / f"{name}.zip", partial(run_round, program, 0))
     for name, start in unfinished_work(release).items():
-        if only in (None, name):
+        if only == name or (only is None and name not in EARLIER_RULES):
             write_archive(folder / f"{name}.zip", start)
     if only is not None:
         return
