@@ -9,6 +9,7 @@ Sources: RFC 7617 (Basic authentication); curl's manual (http_proxy, https_proxy
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
@@ -50,10 +51,8 @@ def parse_url(url: str) -> Url:
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     authorization = None
     if parts.username is not None:
-        from urllib3 import make_headers  # optional
-
         pair = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-        authorization = make_headers(basic_auth=pair, basic_auth_encoding="utf-8")["authorization"]
+        authorization = f"Basic {b64encode(pair.encode()).decode()}"
     query = f"?{parts.query}" if parts.query else ""
     return Url(f"{parts.scheme}://{host}{port}", (parts.path or "/") + query, authorization)
 
