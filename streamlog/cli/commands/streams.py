@@ -119,8 +119,7 @@ def _add_reset(streams: Any) -> None:
     reset.add_argument(
         "--publish",
         action=argparse.BooleanOptionalAction,
-        default=True,
-        help="whether to correct the outputs that hold the tables",
+        help="whether to correct the outputs that hold the tables (default: yes)",
     )
 
 
@@ -305,7 +304,7 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
         for app in found:
-            app.reset(arguments.store or OMITTED, publish=arguments.publish)
+            app.reset(arguments.store or OMITTED, publish=arguments.publish is not False)
             if not arguments.store:
                 terminal.note(f"{app.name}: reset")
             elif has_replayable_input(app.program):
