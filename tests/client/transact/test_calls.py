@@ -215,6 +215,7 @@ def test_loser_goes_before_younger_calls(read, rival):
         assert (seen, rows.get("a"), rows.get("b")) == ([0, 1, 2], 3, 2)
 
 
+@pytest.mark.exclusive("`all_others_wait` does not recognize the threads that wait for a socket")
 def test_reader_of_one_record_finds_all_rows(cluster, monkeypatch):
     ignore_threads_of_others()
     events, rows = cluster.declare_topic("events", value=str), declare(cluster)
@@ -233,8 +234,10 @@ def test_reader_of_one_record_finds_all_rows(cluster, monkeypatch):
         is_published.wait()
         end = events[0].high_watermark
         row = pool.submit(rows.get, "a")
-        until(lambda: (row.running() or row.done()) and all_others_wait())
-        may_finish.set()
+        try:
+            until(lambda: (row.running() or row.done()) and all_others_wait())
+        finally:
+            may_finish.set()
     assert (end, row.result()) == (1, 1)
 
 

@@ -89,20 +89,3 @@ def test_empty_or_wrong_result_has_a_warning(cluster, statements, name):
             producer.send("rows_", {"id": 1, "at": START // 1000, "ms": START + n * 60_000, "price": price})
     list(cluster.sql(statements))
     assert name in warned()
-
-
-@pytest.mark.parametrize(
-    "start", ["CREATE STREAM enriched AS", "CREATE STREAM enriched (n INT); INSERT INTO enriched"]
-)
-def test_lookup_in_a_table_that_was_computed_earlier_is_reported(cluster, start):
-    cluster.sql("""
-        CREATE STREAM changes (id INT, n INT) WITH (partitions=2);
-        CREATE STREAM orders (customer INT) WITH (partitions=2);
-        CREATE TABLE customers AS SELECT id, MAX(n) AS n FROM changes GROUP BY id;
-        INSERT INTO changes VALUES (1, 1);
-        INSERT INTO orders VALUES (1);
-        SELECT * FROM customers;
-    """)
-    cluster.sql(f"{start} SELECT c.n AS n FROM orders o JOIN customers c ON o.customer = c.id")
-    [warning] = cluster.sql("SELECT * FROM enriched").warnings
-    assert "until this query was created" in warning.message

@@ -421,15 +421,13 @@ def upstream_paused(shop, way):
     check_hours(shop)
 
 
-@follows("To match the latest rows, create a table")
+@follows("lacks the rows that it had at the time")
 def lookups_in_a_computed_table(shop):
     start(shop)
-    rows = shop.sql(
-        "CREATE STREAM s AS SELECT s.id, t.n FROM sales s JOIN totals t ON s.id = t.id; SELECT * FROM s"
-    )
-    shop.messages += [warning.message for warning in rows.warnings]
-    table = quoted(shop.messages[-1], r"\(SELECT.*\)")
-    shop.sql(f"CREATE TABLE copy AS SELECT s.id AS id, t.n AS n FROM sales s JOIN {table} t ON s.id = t.id")
+    lookup = "AS SELECT s.id AS id, t.n AS n FROM sales s JOIN totals t ON s.id = t.id"
+    message = shop.error(shop.sql, f"CREATE STREAM s {lookup}")
+    shop.sql(f"CREATE STREAM s {quoted(message, 'WITH [(].*?[)]')} {lookup}")
+    shop.sql(f"CREATE TABLE copy {lookup.replace('totals', quoted(message, '[(]SELECT.*?[)]'))}")
     check_stream(shop, [(key, {"n": totals(shop.sales)[key]}, time) for key, _, time in shop.sales])
 
 

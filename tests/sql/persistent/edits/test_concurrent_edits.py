@@ -1,7 +1,7 @@
 """An edit of a view takes effect as a whole, for other editors, for SELECT and push queries, and if it is interrupted."""
 
 import re
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 
 import pytest
@@ -149,8 +149,7 @@ def test_rebuild_waits_for_the_session_of_a_killed_one(cluster):
     until(lambda: member.poll(0.0) or member.assignment)
     with ThreadPoolExecutor() as pool:
         edit = pool.submit(cluster.sql, REPLACE + NEW)
-        with pytest.raises(TimeoutError):
-            edit.result(0.5)
+        assert not wait([edit], 0.5).done
         member.close()
         assert edit.result().message.startswith("rebuilt")
 
