@@ -43,7 +43,16 @@ from tests.promises.windows import start_windows
 
 LINE_CHARACTERS_MAX = 118
 WITHOUT_NESTED_QUERIES = ("a4b9e957",)
-EARLIER_RULES = ("descriptions", "exports", "semantics", "services", "sinks", "table-readers", "windows")
+EARLIER_RULES = (
+    "descriptions",
+    "exports",
+    "query-rules",
+    "semantics",
+    "services",
+    "sinks",
+    "table-readers",
+    "windows",
+)
 """The archives whose programs rely on the rules before 0.5.0. They are only written by name."""
 
 

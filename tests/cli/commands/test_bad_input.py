@@ -74,7 +74,7 @@ UNREADABLE = {
     "cut_off_line": ("a.jsonl", LINES[:-5], "line 3"),
     "cut_off_array": ("a.json", ARRAY[:-5], "ends inside a document"),
     "comma_in_lines": ("a.jsonl", LINES.replace("2}", "2},"), "line 2"),
-    "comma_in_array": ("a.json", ARRAY.replace("}\n]", "},\n]"), "line 14"),
+    "comma_in_array": ("a.json", ARRAY.replace("}\n]", "},]"), "line 13"),
     "comma_in_object": ("a.jsonl", LINES.replace("2}", "2,}"), "line 2"),
     "comment_in_lines": ("a.jsonl", "// stock\n" + LINES, "line 1"),
     "comment_in_array": ("a.json", ARRAY.replace("[\n", "[\n// stock\n"), "a.json"),
