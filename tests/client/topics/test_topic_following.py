@@ -302,7 +302,7 @@ def test_asyncio_pages_and_follows(kind, closed, tmp_path):
             assert task.cancelled() if closed == "task" else task.result() is None
             if closed == "task":
                 await records.aclose()
-            assert not open_consumers(cluster._blocking)
+            await until_closed(cluster)
 
     if kind == "kafka":
         pytest.importorskip("confluent_kafka")
@@ -312,6 +312,12 @@ def test_asyncio_pages_and_follows(kind, closed, tmp_path):
 
 async def until_reading(cluster):
     while not open_consumers(cluster._blocking):
+        await asyncio.sleep(0.01)
+
+
+async def until_closed(cluster):
+    """Wait for the consumers to close. If a cancelled step is still reading in a thread, that thread closes them."""
+    while open_consumers(cluster._blocking):
         await asyncio.sleep(0.01)
 
 
@@ -332,7 +338,7 @@ def test_asyncio_follower_continues_after_a_timeout(tmp_path):
                 assert (await anext(records)).value == number
             await time_out(records)
             await records.aclose()
-            assert not open_consumers(cluster._blocking)
+            await until_closed(cluster)
             assert await anext(records, None) is None
 
     asyncio.run(asyncio.wait_for(main(), 120))
@@ -372,7 +378,7 @@ def test_throwing_into_an_asyncio_follower_ends_it(tmp_path):
             await until_reading(cluster)
             with pytest.raises(KeyError, match="thrown"):
                 await records.athrow(KeyError("thrown"))
-            assert not open_consumers(cluster._blocking)
+            await until_closed(cluster)
             assert await anext(records, None) is None
 
     asyncio.run(asyncio.wait_for(main(), 120))
@@ -411,7 +417,6 @@ def test_dropping_an_asyncio_follower_closes_its_consumer(has_unread_record, tmp
             await until_reading(cluster)
             del records
             gc.collect()  # the timeout's traceback may refer to it
-            while open_consumers(cluster._blocking):
-                await asyncio.sleep(0.01)
+            await until_closed(cluster)
 
     asyncio.run(asyncio.wait_for(main(), 120))
