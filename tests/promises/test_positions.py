@@ -85,7 +85,8 @@ def restore(tmp_path, monkeypatch):
     def restore(release: str) -> None:
         extract(ARCHIVES[release], folder := tmp_path / str(next(numbers)))
         monkeypatch.chdir(folder)
-        link()
+        if sys.platform != "win32":
+            link()
 
     return restore
 
@@ -121,6 +122,8 @@ def test_connectors_resume(restore, release):
     restore(release)
     # Without `id`, the oldest release repeated the pages after the first one, as its successors do once.
     names = [name for name in (*SOURCES, *OUTPUTS) if (release, name) != (OLDEST, "pages")]
+    if sys.platform == "win32":  # Symbolic links need a privilege there.
+        names.remove("linked")
     for round_number in (1, 2):  # The second start reads what the first has stored.
         add_input(round_number)
         if round_number == 1:
@@ -160,7 +163,9 @@ def test_listing_changes_nothing(restore, release):
     assert {path: path.read_bytes() for path in files} == files
 
 
-@pytest.mark.parametrize("name", ["single", "linked", "out.tsv.gz"])
+@pytest.mark.parametrize(
+    "name", ["single", pytest.param("linked", marks=pytest.mark.posix("symbolic links")), "out.tsv.gz"]
+)
 def test_kill_at_each_commit_of_an_upgrade(restore, name):
     for steps in count(1):
         restore(OLDEST)

@@ -132,6 +132,7 @@ def test_run_executes_a_config_file(cli: Any, folder: Path, monkeypatch: pytest.
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_stops_connectors_cleanly(process: Any, folder: Path, number: int) -> None:
+    (folder / "logs" / "a.log").write_bytes(b"one\ntwo\n")  # an unfinished line would be copied after a while
     running = process("connect", "logs/a.log", "lines", "./out.jsonl", "--follow", cwd=folder)
     out = folder / "out.jsonl"
     waiting.until(lambda: out.exists() and out.read_text() == '"one"\n"two"\n', seconds=30)
