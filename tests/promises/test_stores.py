@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import sys
 from decimal import Decimal
@@ -28,7 +27,7 @@ from tests.promises.stores import (
 )
 
 KILLED = """
-import os, signal, sys
+import os, sys
 from contextlib import contextmanager
 from streamlog.streams.deployment import lifecycle, rewriting
 from tests.promises.archives import open_after
@@ -36,7 +35,7 @@ from tests.promises.stores import program
 
 def step(name):
     if name == sys.argv[2]:
-        os.kill(os.getpid(), signal.SIGKILL)
+        os._exit(9)
 
 @contextmanager
 def upgrading(*arguments, real=rewriting.upgrading):
@@ -163,7 +162,7 @@ def test_changelogs_are_searched_only_once(has_distinct, monkeypatch):
 def test_kill_during_the_upgrade_loses_nothing(has_distinct, moment, tmp_path):
     command = [sys.executable, "-c", KILLED, str(tmp_path), moment, str(has_distinct)]
     killed = subprocess.run(command, cwd=Path(__file__).parents[2], timeout=100)
-    assert killed.returncode == -signal.SIGKILL
+    assert killed.returncode == 9
     with open_after(3, mode="r") as cluster:
         assert stores_of(program(cluster, has_distinct)) == expected(has_distinct)[0]
     assert resumed(has_distinct) == expected(has_distinct)[1]
