@@ -43,7 +43,8 @@ TRANSIENT_ERRORS: Final = (
 )
 """Errors that clear once a leader is elected or a transaction ends. Consumers keep their position."""
 
-FAILING_OVER: Final = (NotLeaderOrFollowerError, NetworkError, OffsetNotAvailableError)
+_ELECTED: Final = (NotLeaderOrFollowerError, OffsetNotAvailableError)
+FAILING_OVER: Final = (NetworkError, *_ELECTED)
 """Errors raised during a leader change. LeaderNotAvailableError is excluded: it means no replica can lead."""
 
 UNAVAILABLE_ERRORS: Final = (UnknownTopicOrPartitionError, *TRANSIENT_ERRORS)
@@ -85,9 +86,10 @@ def through_failover(method: MethodT) -> MethodT:
         backend = self._backend
         if not backend.is_replicated:
             return method(self)
-        briefly = partial(retry, backend, partial(method, self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
         if backend.kind == "kafka":
-            return briefly()
+            return retry(backend, partial(method, self), FAILING_OVER, PROPERTY_TIMEOUT_MS)
+        # The new leader's time starts when the crashed one is replaced.
+        briefly = partial(retry, backend, partial(method, self), _ELECTED, PROPERTY_TIMEOUT_MS)
         return retry(backend, briefly, (NetworkError,), DEFAULT_TIMEOUT_MS)
 
     return cast(MethodT, waiting)

@@ -8,6 +8,8 @@ from contextlib import nullcontext
 import pytest
 
 import streamlog
+from streamlog.client import partition
+from streamlog.errors import NetworkError, OffsetNotAvailableError
 from streamlog.testing import MovingClock
 from tests.support.waiting import until
 
@@ -174,11 +176,25 @@ def test_other_handle_in_the_process_waits_for_the_failover(tmp_path, clock, han
             assert through_the_session(clock, call, other, topic) == expected
 
 
+def test_property_waits_for_the_new_leader_whenever_the_session_ends(cluster, clock, orders, monkeypatch):
+    errors = [NetworkError("crashed"), NetworkError("crashed"), OffsetNotAvailableError("elected")]
+    view_of = partition.settled_view_of
+
+    def failing_over(hosted):
+        if errors:
+            clock.advance(0.4)
+            raise errors.pop(0)
+        return view_of(hosted)
+
+    monkeypatch.setattr(partition, "settled_view_of", failing_over)
+    assert orders[0].high_watermark == 2
+
+
 def through_the_session(clock, call, *arguments):
     """Return the result of a call, skipping the session in two steps. A busy machine can only make it less strict."""
     with ThreadPoolExecutor(1) as pool:
         result = pool.submit(call, *arguments)
-        for seconds in 3, SESSION_SECONDS - 2:
+        for seconds in 3, SESSION_SECONDS - 2.9:  # a property waits for only a second after the session
             wait([result], 0.1)
             clock.advance(seconds)
         return result.result()
