@@ -44,7 +44,7 @@ def test_sink_of_a_chain_gets_append_in_a_command_of_its_own(cli):
     chain = "connect", "./in", "t", "./o.csv", "--format", "csv", "--key", "sku", "--append"
     save("1.csv", "sku,price\na,1\n")
     assert cli(*chain).code == 0
-    with open("o.csv", "a") as file:
+    with open("o.csv", "a", newline="") as file:
         file.write("mine,0\r\n")
     save("2.csv", "sku,price\na,5\n")
     result = cli(*chain)
