@@ -35,7 +35,7 @@ def cluster(directory):
 @pytest.fixture
 def in_berlin(monkeypatch):
     if not hasattr(time, "tzset"):
-        pytest.skip("the time zone cannot be changed")
+        pytest.skip("POSIX only: time.tzset")
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "Europe/Berlin")
         time.tzset()
