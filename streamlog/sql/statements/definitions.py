@@ -187,8 +187,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     context.set_policy(text, made, entry, policy)
     if before is None:
         entry.has_earlier_rows = check_leftovers(context, text, made, entry, decision)
-    if not decision.allow_loss:
-        check_lookups(context, text, made, entry, before)
+    check_lookups(context, text, made, entry, before, decision)
     replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)

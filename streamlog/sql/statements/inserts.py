@@ -227,8 +227,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     )
     context.set_policy(text, made, entry, policy)
     check_leftovers(context, text, made, entry, decision)
-    if not decision.allow_loss:
-        check_lookups(context, text, made, entry, None)
+    check_lookups(context, text, made, entry, None, decision)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")

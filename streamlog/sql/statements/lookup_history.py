@@ -22,14 +22,20 @@ if TYPE_CHECKING:
     from streamlog.sql import syntax
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.sql.persistent.edits.replacement import Decision
 
 
 def check_lookups(
-    context: Context, text: str, node: syntax.Node, entry: CatalogueEntry, before: CatalogueEntry | None
+    context: Context,
+    text: str,
+    node: syntax.Node,
+    entry: CatalogueEntry,
+    before: CatalogueEntry | None,
+    decision: Decision,
 ) -> None:
     """Raise SqlError if a query begins to look up an aggregate for records from the time of its missing updates."""
     planner = context.planner
-    if planner.is_ksqldb(entry):
+    if decision.allow_loss or planner.is_ksqldb(entry):
         return
     tables = planner.lookups(entry) - (planner.lookups(before) if before and before.query else set())
     with suppress(AuthorizationError, UnknownTopicOrPartitionError), collecting():
