@@ -167,7 +167,8 @@ class Peer:
         return sum(ids)
 
     def sum(self) -> list[Any]:
-        return self.duck.sql(QUERY.format('"at"', self.source)).fetchall()
+        rows = self.duck.sql(QUERY.format('"at"', self.source)).fetchall()
+        return [(*others, at.replace(tzinfo=timezone.utc)) for *others, at in rows]
 
     def arrow(self) -> int:
         return self.duck.sql(f"FROM {self.source}").to_arrow_table().num_rows
