@@ -20,7 +20,6 @@ warn_on_missing_hiddenimports = False  # the C extension is optional
 excludedimports = [
     *("confluent_kafka", "cramjam", "psycopg", "pyarrow", "pydantic", "opentelemetry", "prometheus_client"),
     *("flask", "jinja2", "werkzeug", "avro", "fastavro", "google.protobuf", "jsonschema", "referencing"),
-    "urllib3",
 ]
 """This applies only to streamlog's own import statements."""
 
