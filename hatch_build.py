@@ -27,7 +27,7 @@ def build_extension(directory: Path) -> Path:
     extension = Extension(
         "streamlog._native._speedups",
         list(map(os.path.relpath, sources)),
-        extra_compile_args=["-O3"],
+        extra_compile_args=["-O3", "-std=c23"],
     )
     command: Any = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
     command.build_lib = str(directory)
@@ -43,7 +43,7 @@ def is_wanted() -> bool:
     """Return whether to build the extension. It needs POSIX and the GIL, which free-threaded Python lacks."""
     if sys.platform == "win32" or os.environ.get("STREAMLOG_PURE_PYTHON"):
         return False
-    return getattr(sys, "_is_gil_enabled", lambda: True)()
+    return sys._is_gil_enabled()
 
 
 def without_relative_links(markdown: str) -> str:

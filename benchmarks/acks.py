@@ -18,7 +18,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
@@ -42,7 +42,7 @@ class Order:
 
 
 def orders(count: int) -> list[Order]:
-    at = datetime(2026, 1, 1, tzinfo=timezone.utc)
+    at = datetime(2026, 1, 1, tzinfo=UTC)
     return [Order(number, f"item-{number % 50}", Decimal(number) / 100, at) for number in range(count)]
 
 

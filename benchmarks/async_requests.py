@@ -21,7 +21,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -36,7 +36,7 @@ GOALS: Final = {("write", 1): 0.7, ("write", 64): 2, ("get", 1): 2, ("get", 64):
 """The speed relative to aiosqlite, by call and number of tasks."""
 TASKS: Final = (1, 64)
 WARM_UP_CALLS: Final = 128
-START: Final = datetime(2026, 1, 1, tzinfo=timezone.utc)
+START: Final = datetime(2026, 1, 1, tzinfo=UTC)
 SYNC: Final = "full"
 SCHEMA: Final = f"""
     pragma journal_mode=wal;

@@ -25,7 +25,7 @@ import tracemalloc
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -40,7 +40,7 @@ GOALS: Final = {
     "row": 0.5, "row_busy": None, "row_sql": 0.03, "view": 0.02, "events": 0.07, "newest": 0.05, "history": 0.002,
 }  # fmt: skip
 """The speed of each read relative to SQLite, with 100,000 rows."""
-START: Final = datetime(2026, 1, 1, tzinfo=timezone.utc)
+START: Final = datetime(2026, 1, 1, tzinfo=UTC)
 EVENTS: Final = 10
 READS_MAX: Final = 500
 SECONDS_MAX: Final = 2

@@ -21,7 +21,7 @@ from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.payload import pack_blob, pairs
 from benchmarks.scale import ten_million
 
-CORE_DEPENDENCIES = ("lmdb", "zstandard", "msgspec", "google_crc32c", "typing_extensions")
+CORE_DEPENDENCIES = ("lmdb", "zstandard", "msgspec", "google_crc32c")
 TRIES = 5
 RECORDS = 10_000
 
@@ -227,7 +227,7 @@ BENCHES = [
         "startup",
         [Contestant("streamlog", import_time)],
         [Goal("import_ms", "streamlog", at_most=37)],
-        note="import_ms excludes lmdb, zstandard, msgspec, google-crc32c and typing-extensions (dependencies_ms).",
+        note="import_ms excludes lmdb, zstandard, msgspec and google-crc32c (dependencies_ms).",
     ),
     Bench(
         "open to first record",

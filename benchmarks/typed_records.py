@@ -30,7 +30,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -50,7 +50,7 @@ SYNC: Final = "full"
 GOALS: Final = {"send": 1.1, "read": 1.1, "group": 1.0, "sum": 0.3, "arrow": 0.35}
 """The speed of each step relative to its peer, with the dataclass."""
 STEPS: Final = [*GOALS, "write", "guest"]
-START: Final = datetime(2026, 1, 1, tzinfo=timezone.utc)
+START: Final = datetime(2026, 1, 1, tzinfo=UTC)
 COMMIT_ROWS: Final = 1_000
 WRITES_MAX: Final = 1_000
 WARM_UP_ROWS: Final = 20
@@ -168,7 +168,7 @@ class Peer:
 
     def sum(self) -> list[Any]:
         rows = self.duck.sql(QUERY.format('"at"', self.source)).fetchall()
-        return [(*others, at.replace(tzinfo=timezone.utc)) for *others, at in rows]
+        return [(*others, at.replace(tzinfo=UTC)) for *others, at in rows]
 
     def arrow(self) -> int:
         return self.duck.sql(f"FROM {self.source}").to_arrow_table().num_rows

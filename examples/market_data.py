@@ -23,7 +23,7 @@ import argparse
 import csv
 import sys
 import tempfile
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -146,7 +146,7 @@ def write_sample_ticks(directory: Path) -> list[Path]:
     with path.open("w") as file:
         file.write("symbol,date,price\n")
         for day in range(200):
-            date = datetime.fromtimestamp(day * 86_400, timezone.utc).strftime("%Y-%m-%d")
+            date = datetime.fromtimestamp(day * 86_400, UTC).strftime("%Y-%m-%d")
             file.write(f"WAVE,{date},{100 + abs(day % 40 - 20) / 2}\n")
             file.write(f"STEP,{date},{10 if day < 80 else 13 if day < 150 else 9}\n")
     return [path]

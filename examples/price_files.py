@@ -15,7 +15,7 @@ import csv
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -208,4 +208,4 @@ def parse_timestamp(text: str, time_format: str) -> int | None:
         parsed = datetime.strptime(text, time_format)
     except ValueError:
         return None
-    return max(0, int((parsed if parsed.tzinfo else parsed.replace(tzinfo=timezone.utc)).timestamp() * 1000))
+    return max(0, int((parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp() * 1000))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import chain, compress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -18,10 +18,9 @@ from streamlog.errors import ConfigError
 from streamlog.format.batch_columnar import COPY_HEADERS, HAS_VALUE
 from streamlog.record import Headers, Record
 
-T = TypeVar("T")
 FIELDS: Final = ("key", "value", "timestamp", "headers")
 _ALLOWED: Final = (*FIELDS, HAS_VALUE)
-Fields: TypeAlias = frozenset[str]
+type Fields = frozenset[str]
 _joined = getattr(speedups, "joined", None)
 
 
@@ -161,7 +160,7 @@ def joined(parts: Sequence[Columns]) -> Columns:
     )
 
 
-def _joined_lists(lists: list[list[T]]) -> list[T]:
+def _joined_lists[T](lists: list[list[T]]) -> list[T]:
     """Concatenate lists. The input lists may be modified or emptied."""
     found: list[T] | None = None if _joined is None else _joined(lists)
     if found is not None:

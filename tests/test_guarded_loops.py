@@ -3,14 +3,9 @@
 When an interrupt arrives at a loop's backward jump, CPython attributes it to an instruction that is not
 always covered by the enclosing handler. In that case `finally` does not run and locks are not released.
 
-On Python 3.11 and 3.12, that is the instruction before the head of the loop. This affects a `while True` at
-the start of a `try` (python/cpython#108214).
-
-On 3.13, it is the jump itself, and a conditional jump has no exception table entry (python/cpython#130279).
-This affects `while condition`, a `for` whose body ends with an `if`, and a comprehension with an `if`.
-
-3.14 behaves like 3.13, and also affects a `while True` whose body ends with an `if` and the inlined loops of
-`any` and `all`.
+That is the jump itself, and on Python 3.14 a conditional jump has no exception table entry (python/cpython#130279).
+This affects `while condition`, a `for` or `while True` whose body ends with an `if`, a comprehension with an `if`,
+and the inlined loops of `any` and `all`.
 
 Move such a loop into its own function. The interrupt then propagates from the call, which the handler covers.
 """
@@ -19,7 +14,6 @@ from __future__ import annotations
 
 import dis
 import signal
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,11 +34,6 @@ EXEMPT = {
     "testing/fuzz/workload.py": "an interrupt ends the whole simulation",
 }
 _OUTSIDE_EXCEPTION = {"BaseException", "KeyboardInterrupt", "Interrupt", "CancelledError"}
-
-pytestmark = pytest.mark.skipif(
-    sys.version_info < (3, 11),
-    reason="3.10 has no table of handlers: blocks are on a stack, and that is exact",
-)
 
 
 class Handler(NamedTuple):
@@ -116,7 +105,7 @@ def unguarded(source: str, path: str) -> list[str]:
             line = (step.positions.lineno if step.positions else None) or line
             if "JUMP_BACKWARD" not in step.opname or "NO_INTERRUPT" in step.opname:
                 continue
-            raised_at = step.offset if sys.version_info >= (3, 13) else step.argval - 2
+            raised_at = step.offset
             met = handlers.met_at(raised_at)
             missing = [handler.kind for handler in handlers.met_at(step.argval) if handler not in met]
             if missing:

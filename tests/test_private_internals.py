@@ -258,7 +258,7 @@ def test_attributes_of_frames_and_code_objects_exist(modules):
             owner = owners.get(name.partition("_")[0])
             if owner is not None and not hasattr(owner, name):
                 missing.add(name)
-    assert missing == ({"co_positions"} if sys.version_info < (3, 11) else set())
+    assert not missing
 
 
 @pytest.mark.parametrize(
@@ -313,7 +313,6 @@ def test_stack_shows_the_worker_of_a_pool():
     assert frame.f_code.co_name == "worker"
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="asyncio.run installs no handler")
 def test_stack_shows_the_signal_handler_of_asyncio_run():
     async def main():
         handler = signal.getsignal(signal.SIGINT)
@@ -411,6 +410,5 @@ def test_base_executable_exists():
     assert os.path.isfile(sys._base_executable)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 13), reason="locks have no table of waiting threads")
 def test_table_of_waiting_threads_can_be_cleared():
     assert hasattr(ctypes.pythonapi, "_PyParkingLot_AfterFork")

@@ -40,7 +40,6 @@ REASONS = {
     "connectors/files/output_formats.py": "the file's name selects the compression module",
     "connectors/running/extras.py": OPTIONAL,
     "files/__init__.py": "the file's name selects the compression module",
-    "connectors/settings/settings.py": "the Python version selects the TOML parser",
     "files/arrow_columns.py": OPTIONAL,
     "runtime/greenlets.py": "gevent is optional, and replaces `select`",
     "runtime/http_server.py": OPTIONAL,

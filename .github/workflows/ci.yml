@@ -1,6 +1,6 @@
 name: CI
 
-# A pull request or a push to main starts ten jobs. Nightly runs, manual runs and releases use the whole matrix.
+# A pull request or a push to main starts thirteen jobs. Nightly runs, manual runs and releases use the whole matrix.
 # Jobs on macOS and Windows have `continue-on-error` until they have passed once.
 on:
   push:
@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: .ci/run --no-suite
 
   readme:
@@ -30,9 +30,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: >-
-          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
-          && '["3.14"]' || '["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]') }}
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.os }}
     continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
     timeout-minutes: 30
@@ -44,7 +42,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-          allow-prereleases: true
       - run: pip install '.[cli,test]' && pytest
 
   suite:
@@ -55,9 +52,7 @@ jobs:
         os: >-
           ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
           && '["ubuntu-latest"]' || '["ubuntu-latest", "macos-latest"]') }}
-        python: >-
-          ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
-          && '["3.10", "3.15"]' || '["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]') }}
+        python: ["3.14", "3.15"]
         shard: [1/3, 2/3, 3/3]
     runs-on: ${{ matrix.os }}
     continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
@@ -67,7 +62,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-          allow-prereleases: true
       - run: pip install -e '.[cli,test,check]'
       - run: pytest tests --shard=${{ matrix.shard }}
 
@@ -94,7 +88,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: .ci/full ${{ matrix.step }}
 
   long:
@@ -105,6 +99,6 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: pip install -e '.[dev]'
       - run: make long

@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - name: Check that the tag is the package's version
         if: github.ref_type == 'tag'
         run: grep -Fx "VERSION = \"${GITHUB_REF_NAME#v}\"" streamlog/version.py
@@ -47,7 +47,7 @@ jobs:
           path: dist
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: pip install 'cibuildwheel>=3.1'
       - name: Build the wheels from the sdist, for glibc, musl and macOS, and test them
         run: cibuildwheel --output-dir wheelhouse dist/*.tar.gz
@@ -68,7 +68,7 @@ jobs:
           path: dist
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - shell: bash
         run: pip install dist/*.whl && streamlog demo
 

@@ -7,7 +7,7 @@ import gc
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from tempfile import TemporaryDirectory
 from typing import Any, Final, get_args
@@ -22,7 +22,7 @@ from benchmarks.cliffs.conditions import Condition
 SYNC: Final = "off"
 KEYS: Final = 500
 """The number of distinct keys, and of the calls of `write` and `get`."""
-START: Final = datetime(2026, 1, 1, tzinfo=timezone.utc)
+START: Final = datetime(2026, 1, 1, tzinfo=UTC)
 KEY_MAKERS: Final = {str: "key-{}".format, int: int, UUID: lambda number: UUID(int=number)}
 
 

@@ -103,5 +103,5 @@ def only_report(command: Sequence[str], expected_status: int = 0) -> tuple[dict[
 def _anonymous_kb(pid: int) -> int:
     try:
         return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0])
-    except (OSError, IndexError):  # The process has exited, or this is not Linux.
+    except OSError, IndexError:  # The process has exited, or this is not Linux.
         return 0

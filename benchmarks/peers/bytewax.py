@@ -6,7 +6,7 @@ Run `python bytewax.py PROGRAM LINES CLICKS USERS` in an environment that has By
 import json
 import sys
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 sys.path.pop(0)  # Remove this directory, where this file would shadow the library of the same name.
@@ -36,11 +36,11 @@ elif program == "join":
 else:
     stream = op.key_on("key", op.map("parse", stream, json.loads), lambda click: click["user"])
     clock = windowing.EventClock(
-        ts_getter=lambda click: datetime.fromtimestamp(click["ts"] / 1000, timezone.utc),
+        ts_getter=lambda click: datetime.fromtimestamp(click["ts"] / 1000, UTC),
         wait_for_system_duration=timedelta(seconds=10),
     )
     minute = windowing.TumblingWindower(
-        length=timedelta(minutes=1), align_to=datetime(2023, 1, 1, tzinfo=timezone.utc)
+        length=timedelta(minutes=1), align_to=datetime(2023, 1, 1, tzinfo=UTC)
     )
     stream = windowing.fold_window(
         "count",

@@ -25,7 +25,7 @@ def _load_extension() -> ModuleType | None:
         if is_outdated(module.__file__ or "", os.path.dirname(__file__)):
             return None
         module.bind(Record)
-    except (ImportError, TypeError):
+    except ImportError, TypeError:
         # The extension is not built, this msgspec version lays out structs differently, or streamlog was
         # already imported in this process.
         return None

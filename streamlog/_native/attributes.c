@@ -6,12 +6,8 @@
 
 int find_attribute(PyTypeObject *type, Attribute *attribute) {
     if (attribute->name == NULL && (attribute->name = PyUnicode_InternFromString(attribute->text)) == NULL) return 0;
-    /* Callers assume that no other Python code runs during this call. Up to Python 3.11, allocating the
-       exception for a failed lookup could trigger garbage collection and run a finalizer. */
-    int gc_was_enabled = PyGC_Disable();
     PyObject *member = PyObject_GetAttr((PyObject *)type, attribute->name);
     if (member == NULL) PyErr_Clear(); /* instances may still have the attribute */
-    if (gc_was_enabled) PyGC_Enable();
     PyMemberDef *slot = member != NULL && Py_IS_TYPE(member, &PyMemberDescr_Type) ? ((PyMemberDescrObject *)member)->d_member : NULL;
     attribute->slot = slot != NULL && slot->type == T_OBJECT_EX ? slot->offset : 0;
     Py_XDECREF(member);

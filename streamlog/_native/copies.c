@@ -51,19 +51,6 @@ static PyObject *copy_tuple(PyObject *value, PyObject *copiers, int depth) {
     return result;
 }
 
-/* Give a new instance these attributes. Returns -1 on failure. */
-static int set_attributes(PyObject *instance, PyObject *attributes) {
-#if PY_VERSION_HEX >= 0x030d0000 && PY_VERSION_HEX < 0x030e0000
-    /* In CPython 3.13, lookups still use the empty inline values after the faster PyObject_GenericSetDict. */
-    PyObject *dict = PyObject_GenericGetDict(instance, NULL);
-    int status = dict == NULL ? -1 : PyDict_Update(dict, attributes);
-    Py_XDECREF(dict);
-    return status;
-#else
-    return PyObject_GenericSetDict(instance, attributes, NULL);
-#endif
-}
-
 /* Copy an instance whose state is in its `__dict__`, if it has one, and in the slots that `members` describe. */
 static PyObject *copy_slots(PyObject *value, PyObject *members, PyObject *copiers, int depth) {
     PyTypeObject *type = Py_TYPE(value);
@@ -82,7 +69,7 @@ static PyObject *copy_slots(PyObject *value, PyObject *members, PyObject *copier
     if (result == NULL || type->tp_dictoffset == 0) return result;
     PyObject *attributes = PyObject_GenericGetDict(value, NULL);
     if (attributes != NULL) Py_SETREF(attributes, copy_dict(attributes, copiers, depth));
-    if (attributes == NULL || set_attributes(result, attributes) < 0) Py_CLEAR(result);
+    if (attributes == NULL || PyObject_GenericSetDict(result, attributes, NULL) < 0) Py_CLEAR(result);
     Py_XDECREF(attributes);
     return result;
 }

@@ -34,8 +34,7 @@ static PyObject *split_pairs(PyObject *module, PyObject *items) {
     RETURN_NONE_UNLESS(PyList_CheckExact(items));
     Py_ssize_t count = PyList_GET_SIZE(items);
     PyObject *keys = PyList_New(count), *values = PyList_New(count);
-    /* Up to Python 3.11, these allocations may run a finalizer that changes the list. */
-    int is_supported = keys && values && count <= PyList_GET_SIZE(items);
+    int is_supported = keys && values;
     for (Py_ssize_t index = 0; index < count && is_supported; index++) {
         PyObject *item = PyList_GET_ITEM(items, index);
         is_supported = is_pair(item);
@@ -122,8 +121,7 @@ static PyObject *new_batch(const Destination *target, const Columns *records, Py
     return batch;
 }
 
-/* Make `batch` the partition's open batch, unless there already is one. Up to Python 3.11, a finalizer may
-   have opened one since the last check. */
+/* Make `batch` the partition's open batch, unless there already is one. */
 static int try_open(const Destination *target, PyObject *batch) {
     PyObject *lock = borrow_attribute(target->sender, &lock_of);
     if (!try_acquire(lock)) return 0;

@@ -9,17 +9,14 @@
 enum { REUSED_BYTES_MAX = 1024 }; /* the largest key or value that is kept for reuse */
 enum { SMALL_NUMBER_MAX = 256 };  /* CPython caches the integers up to this one */
 
-/* `ob_shash` and `_Py_NewReference` are private, so a CPython after 3.15 uses public functions instead. Raise the
-   limit once the tests pass with it. */
+/* The digits of an int, `ob_shash` and `_Py_NewReference` are private, so a CPython after 3.15 uses public functions
+   instead. Raise the limit once the tests pass with it. */
 #define HAS_KNOWN_INTERNALS (PY_VERSION_HEX < 0x03100000)
 
 /* ---------------------------------------------------------------- overwriting objects in place */
 
 /* Access to the digits of an int. Offsets and timestamps have one or two 30-bit digits. */
-#if PYLONG_BITS_IN_DIGIT == 30 && PY_VERSION_HEX < 0x030c0000
-#define DIGITS(number) (((PyLongObject *)(number))->ob_digit)
-#define DIGIT_COUNT(number) Py_SIZE(number)
-#elif PYLONG_BITS_IN_DIGIT == 30 && PY_VERSION_HEX < 0x030e0000
+#if PYLONG_BITS_IN_DIGIT == 30 && HAS_KNOWN_INTERNALS
 #define DIGITS(number) (((PyLongObject *)(number))->long_value.ob_digit)
 #define DIGIT_TAG(number) (((PyLongObject *)(number))->long_value.lv_tag)
 #define DIGIT_COUNT(number) (DIGIT_TAG(number) & 7 ? 0 : (Py_ssize_t)(DIGIT_TAG(number) >> 3))
@@ -192,9 +189,6 @@ int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, 
     PyObject *longer = with_capacity(*records, count - (Py_ssize_t)skipped);
     if (longer == NULL) return 0;
     Py_SETREF(*records, longer);
-    /* Up to Python 3.11, allocating records triggers garbage collections. Untrack the list so that they do
-       not scan all of it for every batch. */
-    PyObject_GC_UnTrack(longer);
     PyObject *timestamp = NULL; /* shared by adjacent records with the same timestamp */
     PyObject *one_key = columns.has_keys ? NULL : bytes_or_none(columns.key, columns.key_size);
     PyObject *one_value = columns.has_values ? NULL : bytes_or_none(columns.value, columns.value_size);
@@ -229,7 +223,6 @@ int add_columnar_records(PyObject **records, Reader body, const Decoded *batch, 
     Py_XDECREF(timestamp);
     Py_XDECREF(one_key);
     Py_XDECREF(one_value);
-    PyObject_GC_Track(longer);
     if (!is_ok) PyList_SetSlice(longer, known, PY_SSIZE_T_MAX, NULL);
     return is_ok;
 }

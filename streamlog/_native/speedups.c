@@ -22,9 +22,8 @@
        attributes.c   fast access to the attributes of Python objects
 
    The result of a check is valid only until other code can run. That happens at every call of Python code
-   (including a clock), at every LMDB call (which releases the GIL), when the last reference to an arbitrary
-   object is dropped, and, up to Python 3.11, whenever a container is allocated, because the garbage collector
-   may run finalizers. Allocate and call first, then check, then act.
+   (including a clock), at every LMDB call (which releases the GIL), and when the last reference to an arbitrary
+   object is dropped. Call first, then check, then act.
 
    In the comments, "on error" means that a Python exception is set, and "without an error" that none is.
 

@@ -3,8 +3,7 @@
 
    This is equivalent to a turn (one processing round of a broker) with one Produce request for one batch:
    encode, commit, publish, update metrics and reply. No Python code runs in between, so it cannot be
-   interrupted and does not need the recovery logic of other turns. Up to Python 3.11 the garbage collector
-   may run a finalizer here, but its requests find the broker `busy` and wait for the next turn.
+   interrupted and does not need the recovery logic of other turns.
 
    Any other case is detected before anything changes, or is rolled back. The batch then goes to a Python
    turn, which reports any error. `commit_attributes.h` lists every attribute that this file

@@ -1,7 +1,7 @@
 """Decorators for coroutine methods that must act when they are called.
 
 The body of a coroutine cannot do that. It never runs if the caller does not await it. And it runs in another task if
-the caller passes it to `asyncio.shield`, to `asyncio.gather` or, before Python 3.12, to `asyncio.wait_for`.
+the caller passes it to `asyncio.shield` or `asyncio.gather`.
 """
 
 from __future__ import annotations
@@ -10,27 +10,24 @@ from collections.abc import Callable, Coroutine
 from functools import update_wrapper
 from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.running_function import WRITE_ADVICE, check_outside_function, running_function
 from streamlog.runtime.hooks.pollers import caller_id
 
-MethodT = TypeVar("MethodT", bound=Callable[..., Coroutine[Any, Any, Any]])
-ClassT = TypeVar("ClassT", bound=type)
 
-
-def notes_caller(method: MethodT) -> MethodT:
+def notes_caller[MethodT: Callable[..., Coroutine[Any, Any, Any]]](method: MethodT) -> MethodT:
     """Make the task that calls a consumer's `poll` the owner of the list that it returns."""
     return cast(MethodT, _PollMethod(method))
 
 
-def outside_transact(method: MethodT) -> MethodT:
+def outside_transact[MethodT: Callable[..., Coroutine[Any, Any, Any]]](method: MethodT) -> MethodT:
     """Make a method raise IllegalStateError in a `transact` function, which could only drop the coroutine."""
     return cast(MethodT, _Method(method))
 
 
-def methods_outside_transact(cls: ClassT) -> ClassT:
+def methods_outside_transact[ClassT: type](cls: ClassT) -> ClassT:
     """Apply `outside_transact` to the public coroutine methods of a class."""
     for name, member in list(vars(cls).items()):
         if iscoroutinefunction(member) and not name.startswith("_"):
@@ -39,10 +36,7 @@ def methods_outside_transact(cls: ClassT) -> ClassT:
 
 
 class _Method:
-    """A proxy that `inspect` and `unittest.mock` recognize as the coroutine function that it wraps.
-
-    A plain function would need `inspect.markcoroutinefunction`, which is new in Python 3.12.
-    """
+    """A proxy that `inspect` and `unittest.mock` recognize as the coroutine function that it wraps."""
 
     __slots__ = ("__dict__", "__weakref__", "_method")  # `functools.wraps` must not copy `_method`
     __class__ = FunctionType  # type: ignore[assignment]

@@ -88,8 +88,7 @@ from streamlog.runtime.nonblocking import NeedsThread, attempt
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
-
-    from typing_extensions import Self, Unpack
+    from typing import Self, Unpack
 
     from streamlog.client.admin import Listener
     from streamlog.client.backend import Backend
@@ -849,7 +848,7 @@ class Topic(TopicInfo[K, V]):
         after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> AsyncGenerator[Record[K, V], None]: ...
+    ) -> AsyncGenerator[Record[K, V]]: ...
     def read(
         self,
         *,
@@ -860,7 +859,7 @@ class Topic(TopicInfo[K, V]):
         after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> AsyncGenerator[Record[K, V], None]:
+    ) -> AsyncGenerator[Record[K, V]]:
         """Iterate with `async for` over the committed records that the topic has now. See `streamlog.Topic.read`.
 
         With `follow=True`, `records = await topic.read(...)` fixes the start: every record that is written after

@@ -24,8 +24,7 @@ from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V
 
 if TYPE_CHECKING:
     from datetime import datetime
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.columns import Columns
     from streamlog.config.durations import Seconds

@@ -6,10 +6,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
-
-from typing_extensions import TypeVar
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers

@@ -39,7 +39,7 @@ class Handover:
         return (yield function)
 
     @types.coroutine
-    def to_thread(self) -> Generator[None, None, None]:
+    def to_thread(self) -> Generator[None]:
         """Continue in the thread. The coroutine must do so before it blocks, and before it returns."""
         if self.is_in_loop:
             yield

@@ -170,7 +170,7 @@ class LoopProcessWorker(ProcessWorker):
         if self._handover.is_in_loop:
             try:
                 return attempt(self._run.serialized, self.buffer_of, record, result)
-            except (NeedsThread, UnknownTopicOrPartitionError, InvalidTimestampError):
+            except NeedsThread, UnknownTopicOrPartitionError, InvalidTimestampError:
                 pass  # these errors may be due to a topic that has changed during the poll
             await self._handover.to_thread()
         return self._run.serialized(self.buffer_of, record, result)

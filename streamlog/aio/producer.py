@@ -56,8 +56,7 @@ from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
     from datetime import datetime
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.aio.consumer import Consumer
     from streamlog.aio.transactions import Transaction
@@ -530,7 +529,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
                     await asyncio.sleep(0)
                     continue
                 await asyncio.wait_for(settled(oldest), min(left, SPACE_POLL_MS / 1000))
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 if left > 0 or not self._backend.is_full:
                     continue
                 raise BufferExhaustedError(

@@ -36,8 +36,7 @@ from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
     from datetime import timedelta
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.config.durations import Seconds
     from streamlog.config.share_config import ShareConsumerConfig

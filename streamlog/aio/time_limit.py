@@ -37,13 +37,13 @@ async def call_with_timeout(run: Run, timeout_ms: int, job: Job) -> Any:
     timer = loop.call_later(min(SLICE_MS, timeout_ms) / 1000, check)
     try:
         result = await result if isinstance(result, Awaitable) else result
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         if timeout is None or run.is_cancelled:
             raise
     finally:
         timer.cancel()
         for _ in range(cancellations):
-            getattr(task, "uncancel", int)()  # Python 3.10 does not count cancellations
+            task.uncancel()
     if timeout is not None:
         raise timeout
     if now_ms() >= deadline_ms:

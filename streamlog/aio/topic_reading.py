@@ -18,7 +18,7 @@ from streamlog.record import Record
 from streamlog.runtime import new_lock
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.aio.waiting import Workers
     from streamlog.client.services.cluster_clients import ClusterClients
@@ -29,7 +29,7 @@ READ_RECORDS: Final = 500
 """The number of records that `Topic.read` gets from a thread together, as many as a consumer's default poll."""
 
 
-async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) -> AsyncGenerator[Record, None]:
+async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) -> AsyncGenerator[Record]:
     """Yield the records that a topic has at the first step."""
     # Preparing may look up the key's schema, which can block.
     reading = await workers.submit(partial(copy_context().run, prepare), waits=True)
@@ -42,7 +42,7 @@ async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) ->
             await result
 
 
-class FollowedRecords(AsyncGenerator[Record[K, V], None]):
+class FollowedRecords(AsyncGenerator[Record[K, V]]):
     """The result of `read(follow=True)`. Awaiting it fixes its start, as its first use otherwise does.
 
     A cancellation would end a plain generator, and with it a feed that waits for each record with a timeout.

@@ -38,7 +38,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.aio.producer import Producer
     from streamlog.aio.waiting import LoopWaiter
@@ -240,7 +240,7 @@ class Transaction(NeedsAsyncWith):
             state_of(self._open())[1].is_aborted_by_close = True
             try:
                 await self.abort()
-            except (ClosedError, ProducerFencedError, InvalidProducerIdMappingError):
+            except ClosedError, ProducerFencedError, InvalidProducerIdMappingError:
                 pass  # the coordinator has aborted it, or will
 
     @property

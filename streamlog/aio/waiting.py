@@ -56,7 +56,7 @@ class WouldBlock(BaseException):
         self.timeout_ms = timeout_ms
 
 
-def without_stop_iteration(work: Callable[[], ResultT]) -> ResultT:
+def without_stop_iteration[ResultT](work: Callable[[], ResultT]) -> ResultT:
     """Call `work`, and replace a StopIteration as a coroutine does. A future rejects it, and would never be done."""
     try:
         return work()

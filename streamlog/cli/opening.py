@@ -190,7 +190,7 @@ def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
                     takes_over=owner != "if possible",
                     restarts=owner == "restarting",
                 )
-            except (ClusterLockedError, ConfigError):
+            except ClusterLockedError, ConfigError:
                 if owner != "if possible":
                     raise
         return open_for_command(arguments.dir, brokers=brokers, sync=sync, config=config)

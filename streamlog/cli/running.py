@@ -131,14 +131,14 @@ def _silence_stdout_if_broken() -> None:
     """Flush stdout, or discard its buffer if that fails, so that Python reports no error at exit."""
     try:
         sys.stdout.flush()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         _silence_stdout()
 
 
 def _silence_stdout() -> None:
     try:
         descriptor = sys.stdout.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # a test has replaced stdout
     devnull = platform.open_descriptor(os.devnull, os.O_WRONLY)
     os.dup2(devnull, descriptor)

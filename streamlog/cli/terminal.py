@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import UTC
 from itertools import chain, islice
 from typing import IO, Any, BinaryIO
 
@@ -194,7 +195,7 @@ def print_error(text: str, stream: IO[str] | None = None, end: str = "\n") -> No
             readable_lines(text).encode(encoding, "backslashreplace").decode(encoding, "replace") + end
         )
         stream.flush()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # stderr is closed or broken
 
 
@@ -248,10 +249,10 @@ def when(timestamp_ms: int) -> str:
     """Format a record's timestamp in local time, or as a dash if it has none."""
     if timestamp_ms < 0:
         return "-"
-    from datetime import datetime, timezone
+    from datetime import datetime
 
     try:
-        local_time = datetime.fromtimestamp(timestamp_ms / 1000, timezone.utc).astimezone()
-    except (OverflowError, OSError, ValueError):
+        local_time = datetime.fromtimestamp(timestamp_ms / 1000, UTC).astimezone()
+    except OverflowError, OSError, ValueError:
         return f"{timestamp_ms} ms"
     return local_time.strftime("%Y-%m-%d %H:%M:%S.") + f"{timestamp_ms % 1000:03d}"

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.brokers import BrokerHandle, Brokers

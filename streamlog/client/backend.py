@@ -21,7 +21,7 @@ mypy checks each implementation against these protocols wherever it is passed as
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from streamlog.runtime import Runtime
 
 
-BackendKind: TypeAlias = Literal["exclusive", "reader", "shared", "kafka"]
+type BackendKind = Literal["exclusive", "reader", "shared", "kafka"]
 
 
 class Backend(Protocol):

@@ -8,23 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from typing_extensions import TypeVarTuple, Unpack
-
-from streamlog.client.components import Components, ComponentT
+from streamlog.client.components import Component, Components
 from streamlog.runtime import new_process_lock
 from streamlog.runtime.nonblocking import check_may_block
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.backend import Backend
     from streamlog.client.schema_registry import SchemaRegistry
     from streamlog.runtime import Runtime
 
-ClusterT = TypeVar("ClusterT", bound="ClusterCore")
-Arguments = TypeVarTuple("Arguments")
 
 SCHEMAS: Final = "streamlog.schemas.opening"
 _first_use: Final = new_process_lock()
@@ -134,7 +130,7 @@ def is_remote(cluster: ClusterCore) -> bool:
     return cluster._backend.kind == "kafka"
 
 
-def without_handle(cluster: ClusterT) -> ClusterT:
+def without_handle[ClusterT: ClusterCore, ComponentT: Component](cluster: ClusterT) -> ClusterT:
     """Return an object that does not keep a private cluster's handle alive, unless that holds the schema registry."""
     return cluster._without_handle()
 
@@ -144,10 +140,10 @@ def components_of(cluster: ClusterCore) -> Components:
     return cluster._components
 
 
-def component_of(
+def component_of[ClusterT: ClusterCore, ComponentT: Component, *Arguments](
     cluster: ClusterT,
-    kind: Callable[[ClusterT, Unpack[Arguments]], ComponentT],
-    *arguments: Unpack[Arguments],
+    kind: Callable[[ClusterT, *Arguments], ComponentT],
+    *arguments: *Arguments,
 ) -> ComponentT:
     """Return the cluster's only `kind(cluster, *arguments)`, which is closed with the cluster.
 
@@ -161,7 +157,7 @@ def component_of(
     return component
 
 
-def topic_component_of(
+def topic_component_of[ClusterT: ClusterCore, ComponentT: Component](
     cluster: ClusterT, kind: Callable[[ClusterT, str], ComponentT], topic: str
 ) -> ComponentT:
     """Like `component_of`, for a cache that is dropped some time after its topic has been deleted."""

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias
-
-from typing_extensions import Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, TypeVar
 
 from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
@@ -46,7 +44,7 @@ OMITTED: Final[Any] = _Omitted()
 """The default of an argument whose omission selects everything. None may be a missing value, and must not do that."""
 
 
-def selection(option: str, value: T) -> T | None:
+def selection[T](option: str, value: T) -> T | None:
     """Return an argument that selects what a call reads or changes, or None if it is `OMITTED`. Reject None itself."""
     if value is None:
         raise as_mistake(
@@ -87,11 +85,11 @@ class Handle(Generic[K_co, V_co]):
         self._formats = formats
 
 
-TopicList: TypeAlias = str | Handle | Iterable[str | Handle]
+type TopicList = str | Handle | Iterable[str | Handle]
 """One or several topics, each as a name or a handle."""
 
 
-def name_of(topic: Handle | T) -> str | T:
+def name_of[T](topic: Handle | T) -> str | T:
     """Return the name of a handle, and anything else unchanged."""
     return topic.name if isinstance(topic, Handle) else topic
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from streamlog.errors import UnknownTopicOrPartitionError
-
-T = TypeVar("T")
 
 
 class TopicListing(Protocol):
@@ -17,7 +15,7 @@ class TopicListing(Protocol):
     def topics(self) -> Container[str]: ...
 
 
-def describe_listed(cluster: TopicListing, names: Iterable[str], describe: Callable[[str], T]) -> list[T]:
+def describe_listed[T](cluster: TopicListing, names: Iterable[str], describe: Callable[[str], T]) -> list[T]:
     """Call `describe` for each topic name, omitting the topics that were deleted since they were listed."""
     found = []
     for name in names:

@@ -7,7 +7,7 @@ is closed, and the notebook then shows the object's `repr`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from streamlog.client.rows_html import ROWS_MAX, Unknown, table_html
 from streamlog.errors import StreamlogError, UnsupportedOperationError
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.client.topic_metadata import PartitionedTopic
-
-T = TypeVar("T")
 
 
 def cluster_html(cluster: ClusterClients) -> str | None:
@@ -71,7 +69,7 @@ def group_html(group: ConsumerGroup) -> str | None:
     return _table(group, columns, rows, lambda row: row, "partition")
 
 
-def _table(
+def _table[T](
     subject: object,
     columns: Sequence[str],
     items: Callable[[], Sequence[T]],

@@ -85,7 +85,7 @@ class PartitionInfo:
                 state += f" leader={self.leader} isr={list(image.isr)} of {list(image.replicas)}"
         except UnknownTopicOrPartitionError:
             state = "deleted"
-        except (ClosedError, StoreForkedError):
+        except ClosedError, StoreForkedError:
             state = "of a closed cluster"
         return f"<Partition {self.topic}-{self.number} {state}>"
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.errors import (
     CoordinatorLoadInProgressError,
@@ -57,10 +57,8 @@ DEFAULT_TIMEOUT_MS: Final = 60_000
 PROPERTY_TIMEOUT_MS: Final = 1_000
 """The retry timeout for properties. It is short because callers do not expect a property to block."""
 
-MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
-
-def retried(method: MethodT) -> MethodT:
+def retried[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Decorate a method to retry on TRANSIENT_ERRORS for up to `default_api_timeout_ms`.
 
     After that, the last error is raised. The method's object must have a `_backend` and may have a `config`.
@@ -75,7 +73,7 @@ def retried(method: MethodT) -> MethodT:
     return cast(MethodT, waiting)
 
 
-def through_failover(method: MethodT) -> MethodT:
+def through_failover[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Decorate a property getter to wait briefly for a new leader, but not if no replica can lead.
 
     It waits longer for a leader that has crashed, which the controller replaces when its session expires.

@@ -19,10 +19,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
 
 import msgspec
-from typing_extensions import TypeVar
 
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_mistake

@@ -46,7 +46,7 @@ from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import sync_journal
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.runtime import Runtime
     from streamlog.storage.env_transactions import WriteTransaction

@@ -42,7 +42,7 @@ class TopicInfo(Handle[K, V]):
             partitions = self._image().partitions
         except UnknownTopicOrPartitionError:
             return f"<Topic {self.name!r} deleted>"
-        except (ClosedError, StoreForkedError):
+        except ClosedError, StoreForkedError:
             return f"<Topic {self.name!r} of a closed cluster>"
         count = len(partitions)
         summary = plural(count, "partition")

@@ -100,7 +100,7 @@ class ClosingCleanup:
             value = log.get_extra(snapshot, ENVIRONMENT_LOG_ID, SCHEDULE_KIND)
         try:
             jobs = {} if value is None else msgspec.msgpack.decode(value, type=dict[str, JobState])
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return {}  # the next program starts a new schedule
         return jobs if jobs.keys() >= set(JOB_NAMES) else {}
 
@@ -139,7 +139,7 @@ class ClosingCleanup:
         now_ms = self._cluster.runtime.clock.wall_ms()
         compaction_ms = min(config.log_cleaner_backoff_ms, config.log_retention_check_interval_ms)
         for broker in self._running_brokers():
-            broker.stop_thread()  # it may not have started yet, and Python 3.12 starts no thread at exit
+            broker.stop_thread()  # it may not have started yet, and Python starts no thread at exit
         try:
             if self._jobs["expiry"].is_due(now_ms, config.offsets_retention_check_interval_ms):
                 self._expire_transactional_ids()

@@ -578,7 +578,7 @@ class BrokerCluster:
         for broker in self.brokers:
             try:
                 wait_until_processed(broker, [broker.post(request)])
-            except (ClosedError, NetworkError):
+            except ClosedError, NetworkError:
                 continue  # it has just stopped, and will see the change when it restarts
 
     # -- writing ---------------------------------------------------------------------------------------------
@@ -600,7 +600,7 @@ class BrokerCluster:
         for broker in self.brokers:
             try:
                 broker.coordinators.forget_topic(name)
-            except (ClosedError, NetworkError):
+            except ClosedError, NetworkError:
                 continue  # it has just stopped; the next coordinator will see that the topic was deleted
 
     def control(self, request: object) -> None:

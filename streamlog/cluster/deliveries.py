@@ -5,7 +5,7 @@ Delivery --one Item per batch--> sent and retried --decide--> the last result co
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
         def transaction_coordinator(self, transactional_id: str) -> Leader: ...
 
 
-Key: TypeAlias = tuple[str, int]
+type Key = tuple[str, int]
 
 DEFAULT_RETRYING: Final = Retrying()
 

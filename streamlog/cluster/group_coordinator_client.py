@@ -80,7 +80,7 @@ class GroupCoordinatorClient:
                     .partition(CONSUMER_OFFSETS_TOPIC, number)
                     .serves
                 )
-            except (LeaderNotAvailableError, NetworkError):
+            except LeaderNotAvailableError, NetworkError:
                 serves = False
             if not serves:
                 raise CoordinatorNotAvailableError(

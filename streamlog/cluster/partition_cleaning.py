@@ -221,7 +221,7 @@ def _swap(request: SwapCompacted) -> int | None:
     call = partition.home.call
     try:
         return cast("int | None", call(request, INTERNAL_WAIT_MS))
-    except (StoreFullError, DiskFullError):
+    except StoreFullError, DiskFullError:
         if not partition.config.index:
             raise
     # The entries of a batch are spread over more pages than the store can copy. In order, they need only a few.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.core.share.share_state import ShareSettings
 
-Brokers: TypeAlias = "BrokerCluster | Guest"
+type Brokers = BrokerCluster | Guest
 REQUEST_MS: Final = 60_000
 PAUSES_MAX: Final = 10
 EPOCHS_MAX: Final = 64

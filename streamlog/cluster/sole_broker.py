@@ -55,7 +55,7 @@ def _with_new_epoch(broker: Broker, image: PartitionImage) -> EpochHistory | Non
         state, _ = load_state(broker.environment, image.log_id, image.leader_epoch)
         with broker.environment.snapshot() as snapshot:
             epochs = load_epochs(snapshot, image.log_id, state)
-    except (CorruptRecordError, CorruptStoreError):
+    except CorruptRecordError, CorruptStoreError:
         return None  # reported when the partition is used; the others must stay available
     if not epochs.entries:
         return None  # the log is empty, so all of its batches will have the current epoch

@@ -77,7 +77,7 @@ def open_stores(cluster: BrokerCluster, only: int | None = None) -> dict[int, En
     try:
         with cluster.stores_lock:
             _stamp(cluster, stores, is_starting=True)
-    except (DiskFullError, StoreFullError):
+    except DiskFullError, StoreFullError:
         if created or audit.faults:
             raise
         # The old stamps remain valid, and a full store must open so that records can be deleted.

@@ -17,10 +17,9 @@ implemented.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Self
 
 import msgspec
-from typing_extensions import Self
 
 from streamlog.config.cluster_config import ClusterConfig, TopicConfig
 from streamlog.config.option_rules import (

@@ -17,10 +17,9 @@ Listeners and client quotas are configured with `cluster.listen` and `cluster.al
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Self
 
 import msgspec
-from typing_extensions import Self
 
 from streamlog.config.option_rules import (
     INT32_MAX,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from streamlog.errors import ConfigError
@@ -88,9 +88,9 @@ def http_date_ms(text: str) -> int | None:
 
     try:
         parsed = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
-    return int(parsed.replace(tzinfo=parsed.tzinfo or timezone.utc).timestamp() * 1000)
+    return int(parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp() * 1000)
 
 
 def format_duration(ms: int) -> str:

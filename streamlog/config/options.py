@@ -21,10 +21,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, ClassVar, get_args
+from typing import Any, ClassVar, Self, get_args
 
 import msgspec
-from typing_extensions import Self
 
 from streamlog.config.durations import in_unit_of, parse_duration, unit_ms_of
 from streamlog.config.option_rules import Refused, Rule

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Self
 
 from msgspec.structs import replace
-from typing_extensions import Self
 
 from streamlog.config import ISOLATION_LEVEL, OFFSET_RESET, ConsumerConfig
 from streamlog.config.option_rules import INT32_MAX, Choice, Flag, Integer, Maybe, Name, SerdeRule

@@ -24,7 +24,7 @@ import warnings
 import weakref
 from collections import deque
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -178,7 +178,7 @@ class LogHandler(logging.Handler):
 
     def _fields(self, record: logging.LogRecord) -> bytes:
         """Encode a record as JSON."""
-        time = datetime.fromtimestamp(record.created, timezone.utc)
+        time = datetime.fromtimestamp(record.created, UTC)
         fields: dict[str, Any] = {
             "@timestamp": time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "log.level": record.levelname.lower(),
@@ -200,7 +200,7 @@ class LogHandler(logging.Handler):
         extra = {name: value for name, value in record.__dict__.items() if name not in STANDARD_ATTRIBUTES}
         try:
             return msgspec.json.encode({**extra, **fields}, enc_hook=str)
-        except (TypeError, ValueError, RecursionError):  # non-string keys, lone surrogates, cycles
+        except TypeError, ValueError, RecursionError:  # non-string keys, lone surrogates, cycles
             strings = {
                 name: value if isinstance(value, int) else str(value) for name, value in fields.items()
             }

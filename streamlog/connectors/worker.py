@@ -49,7 +49,7 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.hooks.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 POLL_MS: Final = 50
 SETTLE_POLLS: Final = 100

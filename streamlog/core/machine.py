@@ -50,7 +50,6 @@ import msgspec
 from streamlog.errors import StreamlogError
 
 ChangeT = TypeVar("ChangeT")
-StateT = TypeVar("StateT", bound=Enum)
 
 Key = bytes
 Value = bytes | None
@@ -136,6 +135,8 @@ class Machine:
         return Decision([], [], [])
 
 
-def check_transition(valid_previous: Mapping[StateT, frozenset[StateT]], old: StateT, new: StateT) -> None:
+def check_transition[StateT: Enum](
+    valid_previous: Mapping[StateT, frozenset[StateT]], old: StateT, new: StateT
+) -> None:
     """Assert that the machine's transition table allows `old -> new`."""
     assert old in valid_previous[new], f"{old.name} -> {new.name} is not a transition of {type(new).__name__}"

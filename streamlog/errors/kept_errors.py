@@ -9,11 +9,7 @@ cycle.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from streamlog.errors import StreamlogError
-
-ErrorT = TypeVar("ErrorT", bound=BaseException)
 
 
 def drop_frames(error: BaseException) -> None:
@@ -28,7 +24,7 @@ def drop_frames(error: BaseException) -> None:
         ]
 
 
-def fresh_copy(error: ErrorT) -> ErrorT:
+def fresh_copy[ErrorT: BaseException](error: ErrorT) -> ErrorT:
     """Return a copy of `error` to raise, so that the stored error does not acquire a traceback."""
     if not isinstance(error, StreamlogError):
         return error.with_traceback(None)
@@ -40,7 +36,7 @@ def fresh_copy(error: ErrorT) -> ErrorT:
     return copy
 
 
-def indefinite_copy(error: ErrorT) -> ErrorT:
+def indefinite_copy[ErrorT: BaseException](error: ErrorT) -> ErrorT:
     """Return a copy of an error which says that the write may have happened."""
     marked = fresh_copy(error)
     vars(marked)["indefinite"] = True

@@ -151,7 +151,7 @@ def column_types(header: bytes, is_native: bool = False) -> ColumnTypes:
     """Parse the value of the header. A malformed one describes no columns, so all cells remain strings."""
     try:
         entries = msgspec.json.decode(header, type=dict[str, str])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return ColumnTypes({})
     marks = {name[1:]: mark for name, mark in entries.items() if name[:1] == "?" and mark.startswith(_MARKS)}
     return ColumnTypes(entries, is_native, None if is_native else marks)
@@ -219,7 +219,7 @@ def converter(spec: str) -> Converter:
             return cell
         try:
             value = parse(cell)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             value = None
         if value is None and cell.strip().lower() not in MISSING:
             return cell
@@ -240,7 +240,7 @@ def _native_converter(spec: str) -> Converter:
         parse = parser_for(type(cell))
         try:
             value = None if parse is None else parse(cell)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return cell
         return cell if value is None else value
 

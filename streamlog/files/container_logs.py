@@ -48,7 +48,7 @@ def container_line(line: bytes) -> ContainerLine | None:
         return None
     try:
         entry = _decode_docker(line)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
     text = entry.log.encode()
     return ContainerLine(text.removesuffix(b"\n"), entry.time, entry.stream, not text.endswith(b"\n"))

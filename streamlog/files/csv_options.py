@@ -81,7 +81,7 @@ def csv_options(format: str | None, **given: Any) -> CsvOptions:
 def check_encoding(encoding: str) -> None:
     try:
         DELIMITERS.encode(encoding)
-    except (LookupError, UnicodeError, TypeError):
+    except LookupError, UnicodeError, TypeError:
         raise _invalid("encoding", encoding, "an encoding such as 'cp1252' or 'utf-16'") from None
 
 

@@ -66,6 +66,6 @@ def is_json_entry(line: bytes) -> bool:
     """Return whether a line is a JSON object with the fields for a time and a level."""
     try:
         names = set(map(str.lower, msgspec.json.decode(line, type=dict[str, msgspec.Raw])))
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return not (names.isdisjoint(LOG_FIELDS["time"]) or names.isdisjoint(LOG_FIELDS["level"]))

@@ -30,7 +30,7 @@ def _at(content: msgspec.Raw, steps: list[str]) -> msgspec.Raw | None:
         if bytes(content)[:1] == b"[":
             return _at(elements_of(content)[int(steps[0])], steps[1:])
         fields = fields_of(content)
-    except (msgspec.DecodeError, LookupError, ValueError):
+    except msgspec.DecodeError, LookupError, ValueError:
         return None
     for count in range(1, len(steps) + 1):
         name = ".".join(steps[:count])

@@ -156,7 +156,7 @@ def _data(field: str, given: Any) -> bytes | None:
     if isinstance(given, dict) and list(given) == ["base64"]:
         try:
             return b64decode(given["base64"], validate=True)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise BadLine(f'"{field}" is not valid base64') from None
     return _encode(given)
 
@@ -181,7 +181,7 @@ def time_ms(text: str) -> int | None:
 
     try:
         milliseconds = -1 if text.isdecimal() else epoch_ms(timestamp_of(text), is_local=True)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
     return milliseconds if milliseconds >= 0 else None
 

@@ -92,7 +92,7 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
         if found := pattern.fullmatch(text):
             try:
                 return _timestamp(found.groupdict(""), order, today)
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 return None
     if found := _EPOCH.fullmatch(text):
         return datetime(1970, 1, 1) + timedelta(seconds=int(found[1]), microseconds=_micros(found[2] or ""))

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import lru_cache
 from itertools import chain, groupby, repeat
@@ -209,7 +209,7 @@ def _timestamps(cells: list[str], is_utc: bool = False) -> list[datetime]:
         raise ValueError
     values = msgspec.convert(cells, list[datetime])
     has_offsets = is_utc and text.count(b"Z") < len(cells)
-    return list(map(datetime.astimezone, values, repeat(timezone.utc))) if has_offsets else values
+    return list(map(datetime.astimezone, values, repeat(UTC))) if has_offsets else values
 
 
 _PARSERS: Final[dict[str, Callable[[list[str]], list[Any]]]] = {

@@ -32,18 +32,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import ge
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
 from streamlog.errors import InvalidRecordError
 
 # These aliases are evaluated at import time, because msgspec builds the decoder from them.
-Headers: TypeAlias = tuple[tuple[str, bytes | None], ...]
-BytesColumn: TypeAlias = bytes | list[bytes | None] | None
-IntColumn: TypeAlias = int | list[int]
-HeadersColumn: TypeAlias = list[Headers] | None
-Body: TypeAlias = tuple[IntColumn, BytesColumn, BytesColumn, HeadersColumn, IntColumn]
+type Headers = tuple[tuple[str, bytes | None], ...]
+type BytesColumn = bytes | list[bytes | None] | None
+type IntColumn = int | list[int]
+type HeadersColumn = list[Headers] | None
+type Body = tuple[IntColumn, BytesColumn, BytesColumn, HeadersColumn, IntColumn]
 
 CONSTANT_RECORDS_MAX = 1 << 20
 

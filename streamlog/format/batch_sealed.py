@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from struct import error as struct_error
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from google_crc32c import value as crc32c
 from msgspec.structs import replace
@@ -49,7 +49,7 @@ _COPY_BYTES_MAX = 4096  # up to this size, slicing bytes is faster than creating
 
 decode_fields: Any = getattr(speedups, "decode_fields", None)
 
-Entry: TypeAlias = tuple["bytes | None", "bytes | None"]
+type Entry = tuple[bytes | None, bytes | None]
 """A record's key and value."""
 
 

@@ -36,7 +36,7 @@ from enum import IntEnum
 from itertools import repeat
 from struct import Struct
 from struct import error as struct_error
-from typing import TypeAlias, cast
+from typing import cast
 
 import msgspec
 
@@ -51,9 +51,9 @@ from streamlog.format.batch_columnar import (
     check_offsets,
 )
 
-_Ints: TypeAlias = list[int]
-_Cells: TypeAlias = list[bytes | None]
-_Found: TypeAlias = dict[int, Headers]  # record index -> its headers
+type _Ints = list[int]
+type _Cells = list[bytes | None]
+type _Found = dict[int, Headers]  # record index -> its headers
 
 RECORD_BYTES_MIN = 7  # length, attributes, two deltas, two lengths, headers count: one byte each
 _VARINTS_KEPT_MAX = 1 << 13

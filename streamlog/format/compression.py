@@ -106,7 +106,7 @@ def try_decompress(codec: int, data: bytes) -> bytes | None:
     """Decompress like `decompress`, but return None for its errors. Bulk reads leave those to their fallback."""
     try:
         return _DECOMPRESS[codec](data, DECOMPRESSED_BYTES_MAX)
-    except (InvalidRecordError, UnsupportedCompressionTypeError):
+    except InvalidRecordError, UnsupportedCompressionTypeError:
         return None
 
 

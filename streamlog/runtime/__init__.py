@@ -294,10 +294,7 @@ class ThreadTask:
             self._end.set()
 
     def join(self, timeout_ms: int | None = None) -> bool:
-        """Wait for the thread to finish, and return whether it did.
-
-        `Thread.join` alone is not enough: up to Python 3.12, interrupting it marks the thread as finished.
-        """
+        """Wait for the thread to finish, and return whether it did."""
         if self._thread is threading.current_thread():
             return False
         try:

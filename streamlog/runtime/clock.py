@@ -19,8 +19,6 @@ from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Final
 
-from streamlog.runtime import platform
-
 if TYPE_CHECKING:
     from typing import Protocol
 
@@ -33,8 +31,7 @@ else:
     time.__spec__.loader.exec_module(_time)
 
 YIELD_SECONDS: Final = 50e-6
-# Before Python 3.13, `monotonic_ns` advances in steps of 16 ms on Windows.
-_monotonic_ns: Final = _time.perf_counter_ns if platform.IS_WINDOWS else _time.monotonic_ns
+_monotonic_ns: Final = _time.monotonic_ns
 _wall_ns: Final = partial(_time.time_ns)
 """The wall clock. Hot paths keep this object and call it from C, so `_follow` changes its function in place."""
 _bait = time.time_ns

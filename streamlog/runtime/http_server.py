@@ -15,8 +15,7 @@ from streamlog.runtime.platform.sockets import SOCKETS_MAX
 
 if TYPE_CHECKING:
     from socket import socket
-
-    from typing_extensions import Self
+    from typing import Self
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 CONNECTIONS_MAX: Final = SOCKETS_MAX or 500

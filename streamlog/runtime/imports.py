@@ -20,7 +20,7 @@ def forget_unfinished_imports() -> None:
         bootstrap: Any = importlib._bootstrap
         locks = bootstrap._module_locks
         abandoned = _locked_by_others(locks, bootstrap._thread.get_ident())
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return
     for name in abandoned:
         locks.pop(name, None)

@@ -12,11 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from streamlog.errors import DeserializationError, SerializationError
-
-T = TypeVar("T")
 
 _attempt: Final[ContextVar[list[bool] | None]] = ContextVar("streamlog.attempt", default=None)
 """The list is emptied when the attempt ends, because a task that a log handler has created keeps the context."""
@@ -26,13 +24,13 @@ class NeedsThread(BaseException):
     """Ends an attempt. It is not an error, so `except Exception` does not catch it."""
 
 
-def attempt(function: Callable[..., T], *arguments: Any) -> T:
+def attempt[T](function: Callable[..., T], *arguments: Any) -> T:
     """Call a function without blocking, or raise NeedsThread."""
     running = [True]
     try:
         _attempt.set(running)
         return function(*arguments)
-    except (SerializationError, DeserializationError):
+    except SerializationError, DeserializationError:
         # A class's validator may fail only because a loop is running, as Django's queries do.
         raise NeedsThread from None
     finally:

@@ -54,5 +54,3 @@ def _call_in_this_thread(function: Callable[[], Any], on_event: ProfileFunction)
         return sys.call_tracing(function, ())  # a plain call has no events at a debugger's prompt
     finally:
         sys.setprofile(profiler if callable(profiler) else None)
-        if not callable(profiler) and hasattr(profiler, "enable"):  # cProfile, before Python 3.12
-            profiler.enable()

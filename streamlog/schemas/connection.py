@@ -203,7 +203,7 @@ class Connection:
             raise self.unavailable(reason) from error
         try:
             document = msgspec.json.decode(response.data)
-        except (msgspec.MsgspecError, UnicodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeError, RecursionError:
             document = None
         fields = document if isinstance(document, dict) else {}
         code, message = fields.get("error_code"), str(fields.get("message") or response.reason)

@@ -52,7 +52,7 @@ def remote_registry(options: dict[str, Any]) -> Registry | None:
         is_valid = (
             parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and not parts.query
         )
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         is_valid = False
     if not is_valid:
         raise _invalid(

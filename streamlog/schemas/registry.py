@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -37,7 +37,6 @@ from streamlog.values.shapes import Misfit, decode_exactly, to_json
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-T = TypeVar("T")
 GRANT_ACCESS: Final = "Give the registry's user access to the subject"
 _headers: Final = attrgetter("headers")
 
@@ -230,7 +229,7 @@ def registry_of(cluster: Cluster) -> Registry:
     return cast(Registry, cluster.schemas)
 
 
-def if_available(read: Callable[[], list[T]]) -> list[T]:
+def if_available[T](read: Callable[[], list[T]]) -> list[T]:
     """Return a listing, which is empty if the registry lacks it or denies access to it. Raise for an outage."""
     try:
         return read()

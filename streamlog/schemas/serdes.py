@@ -158,7 +158,7 @@ class Bound:
                 if self._reads_decimals and schema.type == "JSON" and writer.codec.shape.contains("decimal"):
                     decode = partial(_decode_with_decimals, decode, writer.codec.shape)
                 self._reading[data[:start]] = decode, start, schema
-        except (SchemaRegistryError, DeserializationError):
+        except SchemaRegistryError, DeserializationError:
             raise
         except ValueError as error:
             raise DeserializationError(str(error)) from None

@@ -180,7 +180,7 @@ class Context:
             self.catalogue.log.update(_EARLIER_INPUTS + output, lambda _: note or None)
         try:
             self.planner.reset(entry)
-        except (IllegalStateError, NonEmptyGroupError):
+        except IllegalStateError, NonEmptyGroupError:
             # A process that was just starting the query has joined its group, and leaves it immediately.
             self.group(entry).wait_until_stopped(unless=lambda: False)
             self.planner.reset(entry)

@@ -46,7 +46,7 @@ def changed_pages(descriptor: int, old_meta: bytes, new_meta: bytes, extents_max
     reader = _TreeReader(descriptor, page_bytes_of(new_meta), extents_max)
     try:
         free_list, main = (reader.compare(old[tree], new[tree]) for tree in (FREE_LIST, MAIN_TREE))
-    except (_UnusableError, struct_error):
+    except _UnusableError, struct_error:
         return None
     return free_list | main
 

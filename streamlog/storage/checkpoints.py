@@ -6,7 +6,7 @@ page. It is a cache, which `verification` can rebuild from the batches.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 else:
     Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
 
-Reader: TypeAlias = Snapshot | WriteTransaction
+type Reader = Snapshot | WriteTransaction
 _pack: Final = LOG_CHECKPOINT.pack
 
 

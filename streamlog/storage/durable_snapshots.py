@@ -48,7 +48,7 @@ class DurableSnapshots:
     def _pending(self) -> PendingCommit | None:
         try:
             descriptor = platform.open_descriptor(self._journal, os.O_RDONLY)
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             return None
         try:
             frame = read_frame(descriptor, 0, SLOTS_START, PendingCommit)

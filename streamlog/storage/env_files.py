@@ -38,7 +38,7 @@ def has_data(path: str) -> bool:
     file = os.path.join(path, DATA_FILE)
     try:
         return os.stat(file).st_size > 0
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as error:
         raise filesystem.failed(f"read {file}", path, error) from error

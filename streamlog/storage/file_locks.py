@@ -75,7 +75,7 @@ def is_locked(path: str) -> bool:
     """Return whether any process, including this one, holds a `FileLock` on the file."""
     try:
         descriptor = platform.open_descriptor(path, os.O_RDONLY)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError:
         return True  # unknown, so assume that it is locked

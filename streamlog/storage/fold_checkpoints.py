@@ -18,7 +18,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from streamlog.storage.checkpoints import Reader, get_extra
 from streamlog.storage.env_transactions import EngineError
@@ -36,7 +36,7 @@ from streamlog.storage.keys import (
 PIECE_BYTES_MAX: Final = 512 * 1024
 """The size of a piece, which takes about a millisecond to write."""
 
-Entry: TypeAlias = tuple[int, bytes | None]
+type Entry = tuple[int, bytes | None]
 """A checkpoint kind and the value to write, or None to delete it."""
 
 

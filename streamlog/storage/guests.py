@@ -122,7 +122,7 @@ def incarnations(location: str) -> list[str]:
     """Return the incarnations that have a file, whether they are alive or not."""
     try:
         return sorted(name for name in os.listdir(os.path.join(location, GUESTS)) if not name.startswith("."))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     except OSError as error:
         raise failed(f"read {GUESTS} in {location}", location, error) from error
@@ -156,7 +156,7 @@ def read_guest(location: str, incarnation: str) -> GuestFile:
     for line in lines:
         try:
             facts = msgspec.json.decode(line, type=GuestFile)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             continue
         for name in ("pid", "version", "priority", "terms", "has_handlers"):
             if getattr(facts, name) is not None:

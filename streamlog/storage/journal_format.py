@@ -15,7 +15,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from struct import Struct
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from google_crc32c import value as crc32c
@@ -47,7 +47,6 @@ _TRANSACTION_ID = 21
 
 Changes = list[bytes | None]
 """Alternating keys and values. A value of None deletes the key."""
-T = TypeVar("T")
 
 
 class SteadyStore(msgspec.Struct, frozen=True, array_like=True):
@@ -129,7 +128,7 @@ def framed(value: object) -> bytes:
     return FRAME.pack(len(body), crc32c(body)) + body
 
 
-def read_frame(
+def read_frame[T](
     descriptor: int, position: int, end: int, kind: type[T], *, corrects: bool = False
 ) -> tuple[T, int] | None:
     """Return the value at a position and the position after it, or None if there is no intact frame.
@@ -181,7 +180,7 @@ def read_header(descriptor: int, corrections: list[str]) -> Header | None:
     return None if fields is None else Header(*fields)
 
 
-def _read_corrected(
+def _read_corrected[T](
     descriptor: int, start: int, end: int, kind: type[T], name: str, corrections: list[str]
 ) -> T | None:
     frame = read_frame(descriptor, start, end, kind)
@@ -195,7 +194,7 @@ def read_unclosed(location: str) -> Unclosed | None:
     try:
         with open(os.path.join(location, UNCLOSED_FILE), "rb", buffering=0) as file:
             frame = read_frame(file.fileno(), 0, HEADER_START, tuple[int, int, int, bool], corrects=True)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return None if frame is None else Unclosed(*frame[0])
 

@@ -190,7 +190,7 @@ def commits_since(file: str, steady: SteadyStore) -> int | None:
             ):
                 return None
             metas = layout.valid_metas(descriptor, layout.page_bytes_of(steady.meta))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     commits = max([0, *map(layout.transaction_id_of, metas)]) - layout.transaction_id_of(steady.meta)
     if len(metas) < 2 and steady.root_crc:
@@ -203,7 +203,7 @@ def read_newest_meta(file: str) -> bytes | None:
     try:
         with open(file, "rb", buffering=0) as opened:
             return layout.newest_meta(opened.fileno())
-    except (FileNotFoundError, NotADirectoryError, struct_error):
+    except FileNotFoundError, NotADirectoryError, struct_error:
         return None
 
 

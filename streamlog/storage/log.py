@@ -415,7 +415,7 @@ def truncate_tail(
                 header = parse_header(value, BATCH_START)
                 is_corrupt = header.last_offset != last_offset
                 end_offset = end_offset if is_corrupt else min(end_offset, header.base_offset)
-            except (CorruptRecordError, InvalidRecordError):
+            except CorruptRecordError, InvalidRecordError:
                 is_corrupt = True
             deleted_bytes += len(value) - BATCH_START
             deleted_batches += 1

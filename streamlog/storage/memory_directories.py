@@ -36,7 +36,7 @@ def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> C
         path = create_temporary(base, word)
         try:
             descriptor = acquire_lock(path)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             continue  # `sweep_memory` in another process removed it before it was locked
         try:
             return ClusterDirectory(path, ensure_format(path, "memory"), descriptor, True)
@@ -72,7 +72,7 @@ def sweep_memory(base: str | os.PathLike[str]) -> int:
                 os.rmdir(location)  # its owner died before locking, or is about to lock and will retry
             except OSError:
                 continue
-        except (OSError, StorageError):
+        except OSError, StorageError:
             continue
         else:
             remove_tree(location)

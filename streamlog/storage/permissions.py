@@ -120,5 +120,5 @@ def _open_to_group(name: str, found: os.stat_result, group_id: int, parent: int 
     if mode != stat.S_IMODE(found.st_mode):
         try:
             unix.chmod(name, mode, dir_fd=parent, follow_symlinks=False)
-        except (NotImplementedError, ValueError):  # before glibc 2.32
+        except NotImplementedError, ValueError:  # before glibc 2.32
             unix.chmod(name, mode, dir_fd=parent)

@@ -65,7 +65,7 @@ def mutex_bytes() -> int:
 
         mutex = ctypes.create_string_buffer(b"\xff" * 128, 128)
         _libc().pthread_mutex_init(mutex, None)
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return 0
     return len(mutex.raw.rstrip(b"\xff"))
 

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
 from streamlog.errors import CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError
@@ -67,7 +67,7 @@ EXPANDED_BYTES_MAX: Final = 4 << 20
 """A read of columns ends once it has decompressed this much, since a small read can expand to gigabytes."""
 
 
-Found: TypeAlias = tuple[list[Record], int | None, int]
+type Found = tuple[list[Record], int | None, int]
 """A read's records, the offset after its last batch (None if there was none), and the bytes read."""
 
 

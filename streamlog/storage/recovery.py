@@ -160,7 +160,7 @@ def sync_journal(location: str) -> None:
     with filesystem.translated(f"sync {path}", path), ExitStack() as stack:
         try:
             descriptor = _open(stack, path, platform.O_SYNCABLE)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         failed_syncs.sync(descriptor, location)
 

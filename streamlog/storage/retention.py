@@ -44,7 +44,7 @@ def iterate_outlines(reader: Reader, log_id: int, start_offset: int = 0) -> Iter
             stated = parse_header(value, BATCH_START).max_timestamp
             if 0 <= stated < newest:
                 newest = stated
-        except (CorruptRecordError, InvalidRecordError):
+        except CorruptRecordError, InvalidRecordError:
             pass
         yield Outline(last_offset + 1, len(value) - BATCH_START, newest)
 

@@ -34,8 +34,7 @@ from streamlog.values.keys import NULL_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.hooks import Hooks

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, compress, repeat
 from operator import not_
-from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Handle, formats_of, name_of
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 R = TypeVar("R")
-_Many: TypeAlias = Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]
+type _Many[R] = Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]
 
 
 class Stream(SuggestsNames, Generic[K, V]):

@@ -86,7 +86,7 @@ async def wait_for_records(
     return found
 
 
-async def wait_until(
+async def wait_until[T](
     predicate: Callable[[], Awaitable[T | None] | T | None],
     timeout: Seconds = 10.0,
     *,
@@ -117,7 +117,7 @@ async def wait_until(
             call = asyncio.ensure_future(result)
             try:
                 result = await asyncio.wait_for(call, max(0, deadline - loop.time()) + 1)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 if not call.cancelled():
                     raise  # the predicate's own error
                 last_result = "the predicate did not return"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.registry import registry
 from streamlog.client.services.internals import runtime_of
@@ -19,10 +19,8 @@ from streamlog.testing.records import POLL_MS
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-T = TypeVar("T")
 
-
-def wait_until(
+def wait_until[T](
     predicate: Callable[[], T | None], timeout: Seconds = 10.0, *, cluster: Cluster | None = None
 ) -> T:
     """Call a function repeatedly until its result is true, and return that result.

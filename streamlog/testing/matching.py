@@ -133,7 +133,7 @@ def _can_decode(cls: type, data: bytes) -> bool:
         return True
     try:
         _json_decoder(cls)(data)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return False
     return True
 
@@ -174,7 +174,7 @@ def _is_equal_instance(wanted: Any, value: Any) -> bool:
             return True  # a generic class does not know the types to decode its fields to
         is_equal = fields_of_instance(wanted) == fields_of_instance(_builder(cls)(value))
         return is_equal and not _is_changed_by_parsing(wanted, value)
-    except (ValueError, TypeError, LookupError, AttributeError, msgspec.ValidationError):
+    except ValueError, TypeError, LookupError, AttributeError, msgspec.ValidationError:
         return False
 
 

@@ -25,7 +25,7 @@ from streamlog.testing.topology_formats import TopicFormats
 from streamlog.testing.topology_partitions import declared_partitions, input_partitions
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.schema_registry import SchemaRegistry
     from streamlog.streams.app import Streams

@@ -152,5 +152,5 @@ def decoded(data: bytes | None) -> Any:
         return None
     try:
         return msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return string_or_bytes(data)

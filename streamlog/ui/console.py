@@ -10,7 +10,7 @@ from streamlog.errors import ConfigError
 from streamlog.runtime.http_server import HttpServer, require
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog import Cluster
     from streamlog.ui.site import OpenForChanges

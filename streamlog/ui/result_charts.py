@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
@@ -55,7 +55,7 @@ def _position(value: Any) -> float | None:
     if not isinstance(value, date):
         return _number(value)
     time = value if isinstance(value, datetime) else datetime(value.year, value.month, value.day)
-    return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - EPOCH).total_seconds() * 1000
+    return ((time if time.tzinfo else time.replace(tzinfo=UTC)) - EPOCH).total_seconds() * 1000
 
 
 def _grouped(rows: Rows, columns: Sequence[int]) -> dict[tuple[str, ...], list[int]]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -88,4 +88,4 @@ def _of_scalar(decode: Callable[[bytes], Any], key: bytes) -> bytes:
     if isinstance(value, Decimal):
         return identity(value) if value.is_finite() else key
     is_aware = isinstance(value, datetime) and value.tzinfo is not None
-    return KEY_ENCODER.encode(value.astimezone(timezone.utc) if is_aware else value)
+    return KEY_ENCODER.encode(value.astimezone(UTC) if is_aware else value)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from functools import lru_cache
 from math import isfinite
@@ -303,7 +303,7 @@ class _Declaration:
                 return str(value)
         elif kind == "timestamp" and self._is_sql and "tz" in accepted.limits:
             found = msgspec.convert(value, datetime)
-            aware = found if found.tzinfo else found.replace(tzinfo=timezone.utc)
+            aware = found if found.tzinfo else found.replace(tzinfo=UTC)
             return msgspec.to_builtins(aware if accepted.limits["tz"] else in_utc(found))
         elif kind == "bytes" and self._is_binary:
             return msgspec.convert(value, bytes)

@@ -33,7 +33,7 @@ def _definitions(source: str) -> dict[int, list[Definition]]:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return {}
     definitions: dict[int, list[Definition]] = {}
     for node in ast.walk(tree):
@@ -44,7 +44,7 @@ def _definitions(source: str) -> dict[int, list[Definition]]:
 
 
 def _could_be(node: Definition, code: CodeType) -> bool:
-    """Tell the functions of one line apart. Python 3.10 has no columns, so only their parameters can differ."""
+    """Tell the functions of one line apart."""
     parameters = tuple(parameter.arg for parameter in (*node.args.posonlyargs, *node.args.args))
     if (getattr(node, "name", "<lambda>"), parameters) != (
         code.co_name,
@@ -54,5 +54,5 @@ def _could_be(node: Definition, code: CodeType) -> bool:
     if not isinstance(node, ast.Lambda):
         return True
     first, last = (node.lineno, node.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
-    spans: Iterable[Any] = getattr(code, "co_positions", tuple)()
+    spans: Iterable[Any] = code.co_positions()
     return all(first <= (line, start) <= last for line, _, start, end in spans if end)

@@ -9,7 +9,7 @@ The bytes are part of the keys in changelogs, so they must never change.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final
@@ -41,7 +41,7 @@ def identity(value: Any) -> bytes:
     if isinstance(value, Mapping):
         return b"{%b}" % b",".join(sorted(map(identity, value.items())))
     if isinstance(value, datetime) and value.tzinfo is not None:
-        value = value.astimezone(timezone.utc)
+        value = value.astimezone(UTC)
     builtin = msgspec.to_builtins(value, enc_hook=encode_hook)
     # The mark keeps bytes, dates and UUIDs apart from the strings that JSON has for them.
     return b"~" * (isinstance(builtin, str) and not isinstance(value, str)) + identity(builtin)

@@ -45,7 +45,7 @@ class IntegralFloats:
             if self._format == "msgpack":
                 return msgspec.msgpack.encode(_converted(msgspec.msgpack.decode(data), [types[0]], types))
             return ENCODER.encode(_converted(DECODER.decode(data), [types[0]], types))
-        except (ValueError, TypeError, ArithmeticError, RecursionError):
+        except ValueError, TypeError, ArithmeticError, RecursionError:
             return data
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final
@@ -54,7 +54,7 @@ def equalized(key: Any) -> Any:
     if isinstance(key, float):
         return int(key) if key.is_integer() else key
     if isinstance(key, datetime):
-        return key if key.utcoffset() is None else key.astimezone(timezone.utc)
+        return key if key.utcoffset() is None else key.astimezone(UTC)
     if isinstance(key, dict):
         return {name: equalized(item) for name, item in key.items()}
     if isinstance(key, (tuple, list)):
@@ -78,7 +78,7 @@ def in_order(key: bytes, names: tuple[str, ...]) -> bytes:
 def _fields_of(key: bytes) -> dict[str, msgspec.Raw]:
     try:
         return _decode_fields(key)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return {}
 
 
@@ -130,7 +130,7 @@ def value_of(key: bytes) -> Any:
     """Return the value of a key in plain form. Text that is valid JSON is taken for JSON."""
     try:
         return msgspec.json.decode(key)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return key.decode()
 
 
@@ -147,6 +147,6 @@ def spelling_of(key: bytes) -> str | None:
         try:
             is_plain = KEY_ENCODER.encode(msgspec.json.decode(key)) == key
             return "compact JSON with sorted fields" if is_plain else "JSON with spaces or unsorted fields"
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             pass
     return "text" if key and key.isascii() and key.decode().isprintable() else None

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -24,7 +24,7 @@ Schema = Mapping[str, Any]
 
 _EXAMPLES: Final[dict[str, Any]] = {
     "bool": True, "int": 12, "float": 1.5, "decimal": Decimal("1.50"), "str": "a", "uuid": UUID(int=1),
-    "datetime": datetime(2001, 2, 3, 4, 5, 6, tzinfo=timezone.utc), "date": date(2001, 2, 3), "time": time(4, 5, 6),
+    "datetime": datetime(2001, 2, 3, 4, 5, 6, tzinfo=UTC), "date": date(2001, 2, 3), "time": time(4, 5, 6),
     "timedelta": timedelta(seconds=90), "list": [], "set": set(), "dict": {},
 }  # fmt: skip
 _JSON_TYPES: Final[dict[type, Accepted]] = {

@@ -259,6 +259,6 @@ def faulty_field(value: Any, error: Exception) -> str:
 def _is_unsupported(value: Any) -> bool:
     try:
         msgspec.json.encode(value, enc_hook=encode_hook)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return True
     return False

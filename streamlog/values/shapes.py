@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime, time, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
@@ -249,9 +249,9 @@ _PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
     **{("boolean", kind): int for kind in ("int", "long", "ulong")},
     ("string", "bytes"): str.encode,
     ("any", "decimal"): lambda value: Decimal(str(value)),
-    ("local", "timestamp"): lambda value: value.replace(tzinfo=timezone.utc),
+    ("local", "timestamp"): lambda value: value.replace(tzinfo=UTC),
     ("timestamp", "local"): lambda value: value.replace(tzinfo=None),
-    ("date", "timestamp"): lambda value: datetime.combine(value, time(), timezone.utc),
+    ("date", "timestamp"): lambda value: datetime.combine(value, time(), UTC),
     ("date", "local"): lambda value: datetime.combine(value, time()),
     ("int", "date"): lambda days: EPOCH.date() + timedelta(days),
     **{("date", kind): lambda value: (value - EPOCH.date()).days for kind in ("int", "long")},
@@ -272,7 +272,7 @@ def _of_integer(kind: str, per_second: int) -> Convert:
 def _as_integer(per_second: int) -> Convert:
     def convert(value: datetime | time) -> int:
         found = value if isinstance(value, datetime) else datetime.combine(EPOCH, value)
-        return (found.replace(tzinfo=timezone.utc) - EPOCH) // timedelta(microseconds=1) * per_second // 10**6
+        return (found.replace(tzinfo=UTC) - EPOCH) // timedelta(microseconds=1) * per_second // 10**6
 
     return convert
 
@@ -294,7 +294,7 @@ def _lenient(convert: Convert) -> Convert:
     def lenient(value: Any) -> Any:
         try:
             return convert(value)
-        except (ValueError, ArithmeticError, TypeError, AttributeError):
+        except ValueError, ArithmeticError, TypeError, AttributeError:
             return value
 
     return lenient
@@ -503,7 +503,7 @@ def _parser(expected: str, parse: Convert, of_integer: Convert | None = None) ->
             if isinstance(value, str):
                 return parse(value)
             return of_integer(value) if of_integer is not None and type(value) is int else value
-        except (ValueError, OverflowError, InvalidOperation):
+        except ValueError, OverflowError, InvalidOperation:
             raise unexpected(expected, value) from None
 
     return convert
@@ -511,7 +511,7 @@ def _parser(expected: str, parse: Convert, of_integer: Convert | None = None) ->
 
 def _timestamp(text: str) -> datetime:
     found = timestamp_of(text)
-    return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found
+    return found.replace(tzinfo=UTC) if found.tzinfo is None else found
 
 
 def _double(value: Any) -> Any:

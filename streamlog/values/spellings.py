@@ -100,7 +100,7 @@ def time_in_style(match: re.Match[str], zone: str = "Z", digits: int = 0) -> str
     try:
         offset = timestamp_of(match[1] + "Z") - timestamp_of(match[1] + zone)
         found = in_utc(timestamp_of(match[1] + match[3])) + offset
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return match[0]
     fraction = (match[2] or "").rstrip("0").ljust(digits, "0")
     return f"{found.isoformat()[:19]}{fraction and '.'}{fraction}{zone}"

@@ -48,5 +48,5 @@ def parse_text(cls: Any, text: object) -> Any:
         raise ValueError(f"expected {cls.__name__} as a string, got {text!r:.60}")
     try:
         return cls(text)
-    except (KeyError, OSError):  # the name of a zone is that of a file
+    except KeyError, OSError:  # the name of a zone is that of a file
         raise ValueError(f"unknown time zone {text!r:.60}") from None

@@ -12,11 +12,11 @@ microseconds are dropped. The result is the same in every version of Python, unl
 from __future__ import annotations
 
 import re
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from functools import lru_cache
 from typing import Any, Final
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 CHARACTERS_MAX: Final = 100
 
 _NAMES: Final = "january february march april may june july august september october november december"
@@ -160,14 +160,14 @@ def time_of(text: str) -> time:
 def in_utc(value: Any) -> Any:
     """Convert an aware `datetime` to naive UTC. Return any other value unchanged."""
     if isinstance(value, datetime) and value.tzinfo is not None:
-        return value.astimezone(timezone.utc).replace(tzinfo=None)
+        return value.astimezone(UTC).replace(tzinfo=None)
     return value
 
 
 def epoch_ms(value: datetime, is_local: bool = False) -> int:
     """Return the milliseconds since the epoch. A naive value is in UTC, or in local time if `is_local`."""
     if value.tzinfo is None:
-        value = value.astimezone() if is_local else value.replace(tzinfo=timezone.utc)
+        value = value.astimezone() if is_local else value.replace(tzinfo=UTC)
     return (value - EPOCH) // _MILLISECOND
 
 
@@ -210,8 +210,8 @@ def _combined(day: date | None, clock: time | None, utc: str, sign: str, *offset
     seconds = sum(int(part or 0) * unit for part, unit in zip(offset, (3600, 60, 1), strict=False))
     try:
         zone = timezone(timedelta(seconds=-seconds if sign == "-" else seconds))
-        return datetime.combine(day, clock, zone).astimezone(timezone.utc)
-    except (ValueError, OverflowError):
+        return datetime.combine(day, clock, zone).astimezone(UTC)
+    except ValueError, OverflowError:
         return None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from typing import Final
 from zoneinfo import ZoneInfo
@@ -35,21 +35,21 @@ def zone_of(name: str) -> tzinfo:
     """
     upper = name.upper()
     if upper in ("UTC", "Z", "UT"):
-        return timezone.utc
+        return UTC
     if (offset := _OFFSET.fullmatch(upper)) and int(offset[2]) < 24:
         size = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0), seconds=int(offset[4] or 0))
         return timezone(-size if offset[1] == "-" else size)
     for key in (name, _REGIONS.get(upper, upper)):
         try:
             return ZoneInfo(key)
-        except (KeyError, ValueError, OSError):
+        except KeyError, ValueError, OSError:
             continue
     raise ValueError(f"unknown time zone {name!r:.80}; expected a name such as 'Europe/Helsinki' or '+02:00'")
 
 
 def to_local(timestamp: datetime, zone: str) -> datetime:
     """Convert a naive UTC timestamp to an aware one in `zone`."""
-    return timestamp.replace(tzinfo=timezone.utc).astimezone(zone_of(zone))
+    return timestamp.replace(tzinfo=UTC).astimezone(zone_of(zone))
 
 
 def to_utc(local: datetime, zone: str) -> datetime:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest import mock
 
 import freezegun
@@ -33,7 +33,7 @@ def timestamps_of_every_way(cluster):
 @pytest.mark.parametrize("sync", ["off", "full"])
 @pytest.mark.parametrize("year", [2020, 2100, 2300])
 def test_records_follow_time_machine(year, sync):
-    now = datetime(year, 1, 2, tzinfo=timezone.utc)
+    now = datetime(year, 1, 2, tzinfo=UTC)
     with time_machine.travel(now, tick=False), streamlog.open(":memory:", sync=sync) as cluster:
         assert timestamps_of_every_way(cluster) == {SystemClock().wall_ms()}
         assert abs(SystemClock().wall_ms() - now.timestamp() * 1_000) <= 1

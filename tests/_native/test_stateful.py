@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
 import pytest
@@ -61,7 +61,7 @@ def test_rows_of_decimals_and_times():
     ("type", "value"),
     [
         *((UNKNOWN, value) for value in (2**63, "\ud800", "x" * 8190, [1], Decimal(1))),
-        (TIMESTAMP, datetime(2026, 1, 1, tzinfo=timezone.utc)),
+        (TIMESTAMP, datetime(2026, 1, 1, tzinfo=UTC)),
         (DATE, datetime(2026, 1, 1)),
         (DECIMAL, 0),
         (TIME, time(1)),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import product
 
 import pytest
@@ -124,7 +124,7 @@ def test_corrupt_timestamps(check):
 def test_milliseconds():
     times = [*random_times(2000), 0, 5]
     assert speedups.epoch_ms(times) == [_milliseconds(time, None) for time in times]
-    before, aware = EPOCH - timedelta(microseconds=1), datetime(2026, 1, 5, tzinfo=timezone.utc)
+    before, aware = EPOCH - timedelta(microseconds=1), datetime(2026, 1, 5, tzinfo=UTC)
     for other in (None, -1, 2**70, True, 1.5, "2026-01-05", before, aware, aware.date()):
         assert speedups.epoch_ms([EPOCH, other]) is None
         assert milliseconds([EPOCH, other]) == [0, _milliseconds(other, None)]

@@ -84,7 +84,7 @@ async def cancelled_at(work: Coroutine[Any, Any, object], *awaits: int) -> bool:
     assert task is not None
 
     @types.coroutine
-    def drive() -> Generator[Any, None, None]:
+    def drive() -> Generator[Any]:
         step, count = partial(work.send, None), 0
         while True:
             try:

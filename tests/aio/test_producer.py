@@ -420,7 +420,6 @@ async def test_callbacks_also_run_for_awaited_futures() -> None:
         assert done == [0, 1, 2]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="3.10 makes Tasks of what it is given, and comes back")
 @in_loop
 async def test_asyncio_wait_rejects_every_kind_of_send_future() -> None:
     async with (

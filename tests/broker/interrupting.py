@@ -4,8 +4,7 @@
 CPython checks for signals and asynchronous exceptions. Sweeping n over all points of an operation covers
 every possible interrupt, including one between the storage commit and the next step.
 
-`watching` observes the bytecodes. It uses `sys.settrace` up to Python 3.11 and `sys.monitoring` from 3.12,
-where opcode tracing does not reach every frame.
+`watching` observes the bytecodes. It uses `sys.monitoring`, because opcode tracing does not reach every frame.
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ from typing import Any
 import streamlog
 
 HERE = os.path.dirname(streamlog.__file__) + os.sep
-_MONITORING: Any = getattr(sys, "monitoring", None)
 _TOOLS = (
     4,
     3,
@@ -58,7 +56,7 @@ def watching(ours: Callable[[str], bool], step: Step) -> Iterator[None]:
     `ours` selects the files. An exception from `step` is raised at that bytecode and ends the watching. Code
     that `step` calls is not watched. Other threads run only while this thread is blocked.
     """
-    watch = _Tracing(ours, step) if _MONITORING is None else _Monitoring(ours, step)
+    watch = _Monitoring(ours, step)
     interval_s = sys.getswitchinterval()
     # Calling `step` would allow a thread switch between any two bytecodes, whereas CPython normally switches
     # only after some. A record being appended to its batch without the lock could then be lost.
@@ -84,33 +82,6 @@ def _let_another_run() -> None:
     thread.join()
 
 
-class _Tracing:
-    def __init__(self, ours: Callable[[str], bool], step: Step) -> None:
-        self.ours, self.step = ours, step
-        self.previous: dict[int, int] = {}
-        self.before: Any = None
-
-    def begin(self) -> None:
-        self.before = sys.gettrace()
-        sys.settrace(self.enter)
-
-    def end(self) -> None:
-        sys.settrace(self.before)
-
-    def enter(self, frame: FrameType, event: str, _: Any) -> Any:
-        if not self.ours(frame.f_code.co_filename):
-            return None
-        frame.f_trace_lines, frame.f_trace_opcodes = False, True
-        self.previous[id(frame)] = _BEGIN if _RESUME is None else frame.f_lasti
-        return self.trace
-
-    def trace(self, frame: FrameType, event: str, _: Any) -> Any:
-        if event == "opcode":
-            last, self.previous[id(frame)] = self.previous.get(id(frame), _BEGIN), frame.f_lasti
-            self.step(frame, last)
-        return self.trace
-
-
 class _Monitoring:
     """A watcher that receives events from all threads and skips other threads and unselected files."""
 
@@ -120,41 +91,41 @@ class _Monitoring:
         self.thread = threading.get_ident()
         self.codes: set[CodeType] = set()
         self.ended = False
-        self.tool = next(tool for tool in _TOOLS if _MONITORING.get_tool(tool) is None)
+        self.tool = next(tool for tool in _TOOLS if sys.monitoring.get_tool(tool) is None)
 
     def begin(self) -> None:
-        events = _MONITORING.events
-        _MONITORING.use_tool_id(self.tool, "streamlog's interrupts")
-        _MONITORING.register_callback(self.tool, events.PY_START, self.enter)
-        _MONITORING.register_callback(self.tool, events.PY_RESUME, self.enter)
-        _MONITORING.register_callback(self.tool, events.INSTRUCTION, self.instruction)
-        _MONITORING.restart_events()
-        _MONITORING.set_events(self.tool, events.PY_START | events.PY_RESUME)
+        events = sys.monitoring.events
+        sys.monitoring.use_tool_id(self.tool, "streamlog's interrupts")
+        sys.monitoring.register_callback(self.tool, events.PY_START, self.enter)
+        sys.monitoring.register_callback(self.tool, events.PY_RESUME, self.enter)
+        sys.monitoring.register_callback(self.tool, events.INSTRUCTION, self.instruction)
+        sys.monitoring.restart_events()
+        sys.monitoring.set_events(self.tool, events.PY_START | events.PY_RESUME)
 
     def end(self) -> None:
         self.ended = True
-        events = _MONITORING.events
-        _MONITORING.set_events(self.tool, 0)
+        events = sys.monitoring.events
+        sys.monitoring.set_events(self.tool, 0)
         for code in tuple(self.codes):
-            _MONITORING.set_local_events(self.tool, code, 0)
+            sys.monitoring.set_local_events(self.tool, code, 0)
         for event in (events.PY_START, events.PY_RESUME, events.INSTRUCTION):
-            _MONITORING.register_callback(self.tool, event, None)
-        _MONITORING.free_tool_id(self.tool)
+            sys.monitoring.register_callback(self.tool, event, None)
+        sys.monitoring.free_tool_id(self.tool)
 
     def enter(self, code: CodeType, offset: int) -> Any:
         if self.ended or not self.ours(code.co_filename):
-            return _MONITORING.DISABLE
+            return sys.monitoring.DISABLE
         if threading.get_ident() != self.thread:
             return None
         if code not in self.codes:
             self.codes.add(code)
-            _MONITORING.set_local_events(self.tool, code, _MONITORING.events.INSTRUCTION)
+            sys.monitoring.set_local_events(self.tool, code, sys.monitoring.events.INSTRUCTION)
         self.previous[id(sys._getframe(1))] = offset
         return None
 
     def instruction(self, code: CodeType, offset: int) -> Any:
         if self.ended:
-            return _MONITORING.DISABLE
+            return sys.monitoring.DISABLE
         if threading.get_ident() != self.thread:
             return None
         frame = sys._getframe(1)
@@ -177,31 +148,20 @@ def _is_struck(name: str) -> bool:
     """
     if "INTRINSIC" in name or "NO_INTERRUPT" in name:
         return False
-    return name.startswith("CALL") or name == "RESUME" or "JUMP_BACKWARD" in name or name == "JUMP_ABSOLUTE"
+    return name.startswith("CALL") or name == "RESUME" or "JUMP_BACKWARD" in name
 
 
 _STRUCK = frozenset(code for name, code in dis.opmap.items() if _is_struck(name))
 _JUMPS_BACK = frozenset(code for name, code in dis.opmap.items() if "JUMP_BACKWARD" in name)
-_LOOKS_BEFORE_JUMPING = sys.version_info >= (3, 13)
-_RESUME = dis.opmap.get("RESUME")
+_RESUME = dis.opmap["RESUME"]
 _RESUMES_STRUCK = (0, 1)  # at function start and after `yield`, but not after `yield from` or `await`
-# Python 3.10 has no RESUME. It also checks after conditional jumps, but never just before a `try` or `with`.
-_CONDITIONS = frozenset(
-    code for name, code in dis.opmap.items() if name.startswith("POP_JUMP_IF") and _RESUME is None
-)
-_SPARED = frozenset(
-    dis.opmap[name]
-    for name in ("SETUP_FINALLY", "SETUP_WITH", "BEFORE_ASYNC_WITH", "YIELD_FROM")
-    if _RESUME is None and name in dis.opmap
-)
 
 _bytecode = functools.cache(lambda code: code.co_code)
 
 
 @functools.cache
 def _handlers(code: CodeType) -> list[tuple[int, int, int]]:
-    parse: Any = getattr(dis, "_parse_exception_table", None)  # 3.10 keeps blocks on a stack instead
-    return [] if parse is None else [(entry.start, entry.end, entry.target) for entry in parse(code)]
+    return [(entry.start, entry.end, entry.target) for entry in dis._parse_exception_table(code)]
 
 
 def _handler(code: CodeType, offset: int) -> int:
@@ -213,23 +173,19 @@ def _handler(code: CodeType, offset: int) -> int:
 def _is_place(code: CodeType, last: int, offset: int) -> bool:
     """Return whether an interrupt can occur between these two bytecodes of a frame."""
     bytecode = _bytecode(code)
-    if bytecode[offset] in _SPARED:
-        return False
-    if _LOOKS_BEFORE_JUMPING and bytecode[offset] in _JUMPS_BACK:
+    if bytecode[offset] in _JUMPS_BACK:
         return True
     if last == _BEGIN:
-        return _RESUME is None
+        return False
     while bytecode[last] == dis.EXTENDED_ARG:  # a prefix and its instruction count as one step
         last += 2
     opcode = bytecode[last]
     if last == offset or opcode not in _STRUCK:
-        return opcode in _CONDITIONS and offset != last + 2
+        return False
     if opcode == _RESUME:
         return bytecode[last + 1] & 3 in _RESUMES_STRUCK
     if opcode in _JUMPS_BACK:
-        if _LOOKS_BEFORE_JUMPING:
-            return False
-        last = offset - 2  # CPython attributes the exception to the bytecode before the loop
+        return False
     # This module raises at the next bytecode and CPython at the previous one, so both must have the same
     # handler.
     return _handler(code, last) == _handler(code, offset)

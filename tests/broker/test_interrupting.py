@@ -164,8 +164,7 @@ def nothing_stays_switched_on() -> Iterator[None]:
     before = sys.gettrace()
     yield
     assert sys.gettrace() is before
-    if sys.version_info >= (3, 12):
-        assert all(sys.monitoring.get_tool(number) != "streamlog's interrupts" for number in range(6))
+    assert all(sys.monitoring.get_tool(number) != "streamlog's interrupts" for number in range(6))
 
 
 @pytest.mark.parametrize(("total", "count"), [(5, 9), (9, 9), (10, 9), (13, 9), (1_000, 25)])

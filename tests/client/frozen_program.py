@@ -10,7 +10,7 @@ from datetime import date, datetime
 import freezegun
 import time_machine
 
-NOON = datetime(2024, 3, 1, 12, tzinfo=dt.timezone.utc)
+NOON = datetime(2024, 3, 1, 12, tzinfo=dt.UTC)
 Early = make_dataclass("Early", [("due", date), ("at", datetime)])
 
 
@@ -27,7 +27,7 @@ def observe():
     from streamlog import serde
 
     today = date.today()
-    now = datetime.now(dt.timezone.utc)
+    now = datetime.now(dt.UTC)
     formats = {"json": serde.json, "msgpack": serde.msgpack, "avro": serde.avro, "schema": serde.json_schema}
     with streamlog.open(":memory:", num_partitions=2) as cluster:
         for cls in Early, Late:

@@ -53,7 +53,7 @@ def serving(
         def handle_one_request(self) -> None:
             try:
                 super().handle_one_request()
-            except (ConnectionError, ssl.SSLError):
+            except ConnectionError, ssl.SSLError:
                 self.close_connection = True
 
         def do_any(self) -> None:

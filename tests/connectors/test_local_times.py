@@ -1,7 +1,7 @@
 """Times without a zone, on a machine that is not in UTC."""
 
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -22,7 +22,7 @@ def five_hours_behind(monkeypatch):
 
 
 @pytest.mark.parametrize("pattern", [None, r"(?P<time>\S+) (?P<message>.*)"])
-@pytest.mark.parametrize(("zone", "suffix"), [(None, ""), (None, "-05:00"), (timezone.utc, "Z")])
+@pytest.mark.parametrize(("zone", "suffix"), [(None, ""), (None, "-05:00"), (UTC, "Z")])
 def test_last_hour_of_a_log(cluster, tmp_path, pattern, zone, suffix):
     (tmp_path / "a.log").write_text(f"{datetime.now(zone):%Y-%m-%dT%H:%M:%S}{suffix} ERROR no reply\n")
     cluster.create_topic("t", partitions=2)
@@ -105,6 +105,6 @@ def test_timestamps_of_sql_are_in_utc(cluster, format):
     cluster.sql(
         "INSERT INTO t VALUES (TIMESTAMP '2026-01-15 09:30:00', ARRAY[TIMESTAMP '2026-01-15 09:30:00'])"
     )
-    at = datetime(2026, 1, 15, 9, 30, tzinfo=timezone.utc)
+    at = datetime(2026, 1, 15, 9, 30, tzinfo=UTC)
     [record] = cluster.topic("t").read()
     assert list(cluster.schemas.decode(record).value.values()) == [at, [at]]

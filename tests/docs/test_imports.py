@@ -22,7 +22,7 @@ def test_every_module_that_the_manual_names_can_be_imported():
         try:
             parent = pkgutil.resolve_name(name.rpartition(".")[0])
             found = pkgutil.resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue  # a logger or a header
         modules |= {
             path

@@ -1,6 +1,5 @@
 """Tracebacks for dead letters and logs."""
 
-import sys
 import traceback
 
 import pytest
@@ -41,9 +40,8 @@ def test_cyclic_chain_and_surrogates_are_stored():
     assert len(text) <= TRACEBACK_BYTES_MAX and text.endswith(b"\\udcff\n")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs exception groups")
 def test_members_of_an_exception_group_are_included():
-    assert b"in chained" in stored_traceback(ExceptionGroup("tasks", [raised(chained)]))  # noqa: F821
+    assert b"in chained" in stored_traceback(ExceptionGroup("tasks", [raised(chained)]))
 
 
 @pytest.mark.parametrize("bytes_max", range(-2, 40))

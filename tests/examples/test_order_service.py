@@ -64,7 +64,7 @@ def request(port, method, path, body=None, attempts=5):
             connection.request(method, path, json.dumps(body), {"Content-Type": "application/json"})
             response = connection.getresponse()
             return response.status, json.loads(response.read()) if response.status < 500 else None
-        except (ConnectionError, HTTPException):
+        except ConnectionError, HTTPException:
             if not attempts:
                 raise
     return request(port, method, path, body, attempts - 1)

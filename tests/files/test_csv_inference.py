@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any
 
@@ -58,7 +58,7 @@ def same(found: list[Any], expected: list[Any]) -> bool:
         ),
         (
             ["2024-03-31T14:30:00Z", "2024-03-31 16:30:00+02", "Sun, 31 Mar 2024 09:00:00 -0530"],
-            [AFTERNOON.replace(tzinfo=timezone.utc)] * 3,
+            [AFTERNOON.replace(tzinfo=UTC)] * 3,
         ),
         (["14:30", "2:30:05 pm"], [time(14, 30), time(14, 30, 5)]),
     ],

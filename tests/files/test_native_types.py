@@ -1,6 +1,6 @@
 """The column types of records whose values are native JSON."""
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -28,7 +28,7 @@ from streamlog.files.column_types import decimal_spec, native_headers, types_of
         ("date", "0044-03-15 BC", "0044-03-15 BC"),
         ("timestamp", "2024-03-01", datetime(2024, 3, 1)),
         ("timestamp", "0044-03-15T10:00:00 BC", "0044-03-15T10:00:00 BC"),
-        ("timestamptz", "2024-03-01T10:00:00Z", datetime(2024, 3, 1, 10, tzinfo=timezone.utc)),
+        ("timestamptz", "2024-03-01T10:00:00Z", datetime(2024, 3, 1, 10, tzinfo=UTC)),
     ],
 )
 def test_values_are_converted_or_left_unchanged(spec, cell, expected):

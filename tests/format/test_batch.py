@@ -228,7 +228,7 @@ def test_random_body_with_a_valid_crc_raises_only_expected_errors(
     )
     try:
         assert len(records_of(data, "t", 0)) == count
-    except (InvalidRecordError, UnsupportedCompressionTypeError):
+    except InvalidRecordError, UnsupportedCompressionTypeError:
         pass  # the latter for snappy and lz4 if the extra is not installed
 
 

@@ -59,7 +59,7 @@ class Worker:
         try:
             self.consumer.poll(0)
             self.consumer.commit()
-        except (ClosedError, IllegalStateError):
+        except ClosedError, IllegalStateError:
             self.consumer.close()
             self.consumer = self.group.consumer(on_lost=self.lost.append)
             self.consumers += 1

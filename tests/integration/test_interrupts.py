@@ -436,7 +436,7 @@ class Storm:
         try:
             self.consumer.poll(0.005)
             self.consumer.commit()
-        except (ClosedError, IllegalStateError):  # interrupted while working or closing
+        except ClosedError, IllegalStateError:  # interrupted while working or closing
             self.consumer.close()
             self.consumer = self.group.consumer(on_lost=self.lost.append)
 
@@ -559,15 +559,6 @@ def test_threads_interrupted_at_random_times_long(round_number: int) -> None:
 # -- real SIGINT ---------------------------------------------------------------------------------------------
 
 
-INTERRUPT_MET_S = 0.1
-"""The time to wait for the worker to report an interrupt. One in a weak reference callback is lost."""
-_SKIPS_FINALLY = sys.version_info < (3, 11)
-"""Whether a second interrupt during unwinding can skip a `finally` or the exit of a `with`.
-
-CPython 3.10 checks for interrupts before the first instruction of a handler, so no code can prevent this.
-"""
-
-
 def sigint(path: Path, seconds: float) -> None:
     import json
 
@@ -587,7 +578,7 @@ def sigint(path: Path, seconds: float) -> None:
         while not has_finished(end, len(reported) > 10 * seconds) and worker.poll() is None:
             time.sleep(0.002 + chance.random() * 0.006)
             worker.send_signal(signal.SIGINT)
-            if select.select([worker.stdout], [], [], INTERRUPT_MET_S if _SKIPS_FINALLY else 0)[0]:
+            if select.select([worker.stdout], [], [], 0)[0]:
                 reported += os.read(worker.stdout.fileno(), 4_096)
         try:
             output, errors = worker.communicate(timeout=20)

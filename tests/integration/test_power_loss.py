@@ -135,6 +135,6 @@ def test_checks_detect_data_loss_without_syncs(tmp_path: Path) -> None:
         recording.cut(index, chance, tmp_path / "cut", tmp_path / "written")
         try:
             judge(tmp_path / "cut", said)
-        except (AssertionError, streamlog.errors.StreamlogError):
+        except AssertionError, streamlog.errors.StreamlogError:
             noticed += 1
     assert noticed >= 2

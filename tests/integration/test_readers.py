@@ -151,7 +151,7 @@ def test_read_never_mixes_generations_of_a_recreated_topic(
     while (whole < 30 or gone < 3) and time.monotonic() < deadline:
         try:
             records = reader.topic("churn")[0].read(0, 1000)
-        except (UnknownTopicOrPartitionError, streamlog.errors.NotLeaderOrFollowerError):
+        except UnknownTopicOrPartitionError, streamlog.errors.NotLeaderOrFollowerError:
             gone += 1
             continue
         pairs = [tuple(map(int, (record.value or b"").split())) for record in records]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import signal
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -91,9 +90,6 @@ def test_interrupted_flush_delivers_all_records(cluster: Any) -> None:
             assert len(asked) <= written, place
 
 
-@pytest.mark.skipif(
-    sys.version_info < (3, 11), reason="3.10 passes over an `except` or `finally` that is struck as it begins"
-)
 @pytest.mark.usefixtures("without_gc")
 @pytest.mark.posix("SIGALRM")
 def test_two_consecutive_signals_lose_no_record(cluster: Any) -> None:

@@ -140,7 +140,7 @@ class BoxModel(pydantic.BaseModel, Generic[T]):
 
 @dataclasses.dataclass
 class Team:
-    lead: "Person | None" = None
+    lead: Person | None = None
 
 
 @dataclasses.dataclass

@@ -1,7 +1,7 @@
 """The axes of values: types of fields and keys, and values that do or do not fit them."""
 
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Network
@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 import numpy
 import pytest
 
-UTC = timezone.utc
+UTC = UTC
 EAST = timezone(timedelta(hours=2))
 Color = Enum("Color", {"BLUE": "blue", "GREEN": "green", "RED": "red"}, type=str)
 Size = Enum("Size", {"SMALL": "s", "MEDIUM": "m", "LARGE": "l"})

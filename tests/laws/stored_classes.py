@@ -7,7 +7,7 @@ import enum
 import json
 import sys
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from hashlib import sha256
 from typing import Generic, Literal, NamedTuple, TypedDict, TypeVar
@@ -22,7 +22,7 @@ import streamlog
 from streamlog.client.declarations.descriptions import declarations_of
 
 T = TypeVar("T")
-NOON = datetime(2026, 3, 1, 12, tzinfo=timezone.utc)
+NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 Color = enum.Enum("Color", {"BLUE": "blue", "RED": "red"})
 
 
@@ -38,7 +38,7 @@ class Order:
 
 @dataclass
 class Tree:
-    children: "list[Tree]"
+    children: list[Tree]
     order: Order | None = None
 
 
@@ -83,7 +83,7 @@ class Request(pydantic.BaseModel):
     kind: Literal["request"] = "request"
     url: pydantic.HttpUrl
     token: pydantic.SecretStr | None = None
-    cause: "Request | None" = None
+    cause: Request | None = None
 
     @pydantic.computed_field
     def host(self) -> str:

@@ -6,7 +6,7 @@ import json
 import random
 import sqlite3
 from contextlib import closing, contextmanager, nullcontext
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -72,7 +72,7 @@ VARYING = {
     "uuid": (UUID, uuid4),
     "hex": (str, lambda: uuid4().hex),
     "today": (date, date.today),
-    "year": (int, lambda: datetime.now(timezone.utc).year),
+    "year": (int, lambda: datetime.now(UTC).year),
     "counter": (int, itertools.count().__next__),
     "coin": (bool, lambda: random.random() < 2),
 }
@@ -457,7 +457,7 @@ def test_dead_letters_are_not_checked(cluster, warned):
 
 # -- The description follows what a class writes -----------------------------------------------------------
 
-NOON = datetime(2026, 3, 1, 12, tzinfo=timezone.utc)
+NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
 
 def serialized(annotation, serialize, parse=lambda value: value):

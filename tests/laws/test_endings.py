@@ -358,7 +358,7 @@ def test_the_last_poll_is_committed_only_by_the_task_that_received_it(cluster, l
             await consumer.close()
 
     asyncio.run(main())
-    is_direct = wrap is WRAPPERS["none"] or (wrap is WRAPPERS["wait_for"] and sys.version_info >= (3, 12))
+    is_direct = wrap is WRAPPERS["none"] or wrap is WRAPPERS["wait_for"]
     is_received = is_direct or poll is POLLS["poll"]  # a loop over the list shows it
     assert len(rest(cluster, "loop")) == (8 if ending == "closes" and is_received else 9)
 

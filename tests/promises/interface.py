@@ -176,9 +176,7 @@ def given_by(function: Any) -> Iterator[type]:
 
 def named_in(hint: Any) -> Iterator[type]:
     """Yield the library classes in a type hint, except configs, which are described by their options."""
-    is_class = isinstance(hint, type) and not typing.get_origin(
-        hint
-    )  # On Python 3.10, `list[int]` is a type.
+    is_class = isinstance(hint, type)
     is_own = is_class and hint.__module__.startswith("streamlog")
     if is_own and not (issubclass(hint, Exception) or hasattr(hint, "ROLE") or hint.__name__ in OPAQUE):
         yield hint
@@ -245,7 +243,7 @@ def annotations(what: Any) -> dict[str, Any]:
             guarded = {**imported_for_types(module), **guarded}
     try:
         return typing.get_type_hints(what, localns=guarded)
-    except (NameError, TypeError):  # a C class, or a typing name from another Python version
+    except NameError, TypeError:  # a C class, or a typing name from another Python version
         return {}
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,7 @@ from streamlog import Cluster, Streams, connectors
 from streamlog.streams import col, count, session, sliding, sum_, tumbling
 from tests.promises.archives import START_MS, open_after
 
-NOON = datetime(2026, 1, 5, 12, tzinfo=timezone.utc)
+NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)
 VIEWS = """
 CREATE STREAM copied AS SELECT at FROM orders;
 CREATE TABLE newest AS SELECT MAX(at) AS at FROM copied;

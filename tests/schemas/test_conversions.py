@@ -3,7 +3,7 @@
 import json
 import math
 from dataclasses import dataclass
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
 import pyarrow.parquet
@@ -13,7 +13,7 @@ import pytest
 from streamlog import connectors, errors, serde
 from tests.schemas.samples import decimal, field, proto, read, record, records, rows, send
 
-NEW_YEAR = datetime(2020, 1, 1, tzinfo=timezone.utc)
+NEW_YEAR = datetime(2020, 1, 1, tzinfo=UTC)
 SECONDS = int(NEW_YEAR.timestamp())
 DATE = {"type": "int", "logicalType": "date"}
 

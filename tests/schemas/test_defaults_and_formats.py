@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from dataclasses import field as class_field
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from uuid import UUID
 
@@ -13,7 +13,7 @@ from streamlog import Streams, serde
 from streamlog.schemas.classes import json_schema_of
 from tests.schemas.samples import ID, field, record, rows
 
-AT = datetime(2026, 1, 1, 10, tzinfo=timezone.utc)
+AT = datetime(2026, 1, 1, 10, tzinfo=UTC)
 MILLIS = {"type": "long", "logicalType": "timestamp-millis"}
 
 
@@ -79,7 +79,7 @@ def test_avro_defaults_have_their_logical_types(cluster, is_array):
         field("inner", inner, default={}),
     ]
     wanted = {"id": 1, "fee": Decimal("1.5"), "fees": [Decimal("0.1")], "day": date(1970, 1, 2)}
-    wanted |= {"uuid": UUID(int=1), "inner": {"at": datetime.fromtimestamp(0, timezone.utc)}}
+    wanted |= {"uuid": UUID(int=1), "inner": {"at": datetime.fromtimestamp(0, UTC)}}
     old, new = (
         serde.avro({"type": "array", "items": msgspec.json.decode(schema)} if is_array else schema)
         for schema in (record(ID), record(ID, *added))

@@ -1,7 +1,7 @@
 """Streams and Arrow compare keys by their values, or refuse keys that cannot be compared."""
 
 import json
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from operator import add
 from uuid import UUID
@@ -132,7 +132,7 @@ TYPED_KEYS = {
     "time": ({"type": "long", "logicalType": "time-micros"}, [time(0), time(1, 2, 3, 4)]),
     "timestamp": (
         {"type": "long", "logicalType": "timestamp-millis"},
-        [datetime(2026, 1, 2, 3, 4, 5, 1000 * ms, timezone.utc) for ms in (0, 5)],
+        [datetime(2026, 1, 2, 3, 4, 5, 1000 * ms, UTC) for ms in (0, 5)],
     ),
     "decimal": (
         {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},

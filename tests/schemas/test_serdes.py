@@ -6,7 +6,7 @@ import sys
 import threading
 from dataclasses import dataclass, make_dataclass
 from dataclasses import field as default_field
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from io import BytesIO
 from typing import Literal, Optional
@@ -35,7 +35,7 @@ from tests.schemas.samples import (
     send,
 )
 
-NOON = datetime(2026, 1, 5, 12, 0, 0, 123456, tzinfo=timezone.utc)
+NOON = datetime(2026, 1, 5, 12, 0, 0, 123456, tzinfo=UTC)
 
 
 class Model(pydantic.BaseModel, extra="forbid"):
@@ -56,7 +56,7 @@ class Size(enum.Enum):
 @dataclass
 class Part:
     name: str
-    parts: "list[Part]" = default_field(default_factory=list)
+    parts: list[Part] = default_field(default_factory=list)
 
 
 ANNOTATIONS = {

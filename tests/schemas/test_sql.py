@@ -1,6 +1,6 @@
 """SQL over registered data, and queries that write it."""
 
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
 import pytest
@@ -30,7 +30,7 @@ def test_old_records_are_read_as_the_latest_version(cluster):
         placed = field("placed", {"type": "long", "logicalType": f"timestamp-{unit}"})
         return serde.avro(record(field("total", decimal(9, scale)), placed, *more))
 
-    placed = datetime(2026, 1, 5, 10, tzinfo=timezone.utc)
+    placed = datetime(2026, 1, 5, 10, tzinfo=UTC)
     old, new = (
         version(3, "millis", field("n", "long"), field("gone", "int")),
         version(2, "micros", {**ID, "aliases": ["n"]}, CITY),

@@ -1,7 +1,7 @@
 """Streams applications and sinks over registered data."""
 
 import sqlite3
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import pyarrow.parquet
@@ -87,7 +87,7 @@ def test_state_is_restored(cluster, format):
 
 
 def test_sinks_get_fields_with_the_types_of_the_schema(cluster, tmp_path):
-    placed = datetime(2026, 1, 5, 10, tzinfo=timezone.utc)
+    placed = datetime(2026, 1, 5, 10, tzinfo=UTC)
     schema = record(
         ID,
         field("total", decimal(9, 2)),

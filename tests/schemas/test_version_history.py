@@ -3,7 +3,7 @@
 import json
 import sqlite3
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -95,7 +95,7 @@ def test_columns_keep_their_protobuf_numbers_after_a_restart(tmp_path):
 
 def test_declared_timestamp_keeps_its_unit(cluster):
     micros = {"type": "long", "logicalType": "timestamp-micros"}
-    send(cluster, {"a": datetime(1970, 1, 2, tzinfo=timezone.utc)}, avro(field("a", micros)))
+    send(cluster, {"a": datetime(1970, 1, 2, tzinfo=UTC)}, avro(field("a", micros)))
     cluster.sql("CREATE STREAM s WITH (kafka_topic='t', value_format='AVRO')")
     send(cluster, {"a": 86_400_000_000}, avro(field("a", "long")))
     assert rows(cluster, "SELECT a FROM s") == [(datetime(1970, 1, 2),)] * 2

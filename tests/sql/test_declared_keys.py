@@ -1,7 +1,7 @@
 """SQL compares keys as `get` does: by their value if their type is declared, and otherwise by their bytes."""
 
 from dataclasses import dataclass
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import partial
 from uuid import UUID
@@ -29,7 +29,7 @@ SPELLINGS = [
     (date(2026, 1, 5), b'"2026-01-05"'),
     (Seat(1, "a"), b'{"row": 1, "letter": "a"}'),
     (Decimal("1.5"), b'"1.50"'),
-    (datetime(2026, 1, 5, 12, tzinfo=timezone.utc), b'"2026-01-05T14:00:00+02:00"'),
+    (datetime(2026, 1, 5, 12, tzinfo=UTC), b'"2026-01-05T14:00:00+02:00"'),
 ]
 
 

@@ -173,9 +173,9 @@ SIGNATURES_HEAD = f"""# {GENERATED}
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from re import Pattern
-from typing import Any, Literal, Protocol, TypeAlias, overload
+from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
 
-from typing_extensions import TypeForm, TypeVar, Unpack
+from typing_extensions import TypeForm
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler
@@ -200,13 +200,12 @@ V = TypeVar("V", default=Any)
 GroupK = TypeVar("GroupK", default=Any)
 GroupV = TypeVar("GroupV", default=Any)
 Sent = TypeVar("Sent", default=Any)
-F = TypeVar("F")
 
 class _ConfluentSerde(Protocol):
     def __call__(self, data: Any, /, ctx: Any) -> Any: ...
 
-_Untyped: TypeAlias = Literal["json", "msgpack", "schema"] | None
-_Data: TypeAlias = bytes | bytearray | memoryview | None
+type _Untyped = Literal["json", "msgpack", "schema"] | None
+type _Data = bytes | bytearray | memoryview | None
 _Serializer: TypeAlias = Serde[V] | Callable[[V], _Data] | _ConfluentSerde | _Untyped
 _Deserializer: TypeAlias = Serde[V] | Callable[[bytes], V] | _ConfluentSerde | _Untyped
 _TwoWay: TypeAlias = type[V] | Serde[V] | _Untyped
@@ -214,7 +213,7 @@ _Output: TypeAlias = V | tuple[Any, V | None] | RecordLike[Any, V] | None
 _Outputs: TypeAlias = _Output[V] | Iterable[_Output[V]]
 _AsyncOutputs: TypeAlias = _Outputs[V] | Awaitable[_Outputs[V]] | AsyncIterable[_Output[V]]
 
-def typed_as(overloads: F) -> Callable[[Callable[..., Any]], F]: ...
+def typed_as[F](overloads: F) -> Callable[[Callable[..., Any]], F]: ...
 """
 NAMED = {"str": "str", "int64": "int", "bytes": "bytes"}
 """The names of the serdes that have a type."""

@@ -2,7 +2,7 @@
 
 import random
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -31,7 +31,7 @@ def period(time_ms, unit, zone):
 def test_periods_change_exactly_when_the_local_date_does(unit, zone):
     calendar, first_ms = (
         Calendar(unit, zone),
-        int(datetime(2011, 1, 1, tzinfo=timezone.utc).timestamp()) * 1000,
+        int(datetime(2011, 1, 1, tzinfo=UTC).timestamp()) * 1000,
     )
     for time_ms in range(first_ms, first_ms + 440 * DAY, 19 * HOUR):
         start_ms, end_ms = calendar.span(time_ms)

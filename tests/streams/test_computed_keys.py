@@ -1,7 +1,7 @@
 """Equal computed keys are one key, and a function gets a key with the type that it was computed with."""
 
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from uuid import UUID
@@ -13,7 +13,7 @@ from streamlog.streams.rows import key_quotes
 from streamlog.testing import TopologyDriver
 from tests.streams.scenes import START, send, warned, written
 
-NOON = datetime(2025, 1, 1, 12, tzinfo=timezone.utc)
+NOON = datetime(2025, 1, 1, 12, tzinfo=UTC)
 OSLO = timezone(timedelta(hours=1))
 
 

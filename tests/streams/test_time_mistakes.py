@@ -1,7 +1,7 @@
 """An event time in seconds, or one without a zone in windows that have one, is a mistake in the program."""
 
 import re
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -134,7 +134,7 @@ def test_bounds_of_zoned_windows_are_not_read_as_utc_days(cluster):
             cluster.sql(query.format(bound), *parameters)
         assert list(cluster.sql(query.format(re.findall("Write ('.*?')", str(raised.value))[0]))) == [(100,)]
     assert list(cluster.sql(query.format("?"), datetime(2024, 11, 1, tzinfo=OSLO))) == [(100,)]
-    for in_utc in datetime(2024, 11, 1, tzinfo=timezone.utc), "2024-11-01T00:00:00Z":
+    for in_utc in datetime(2024, 11, 1, tzinfo=UTC), "2024-11-01T00:00:00Z":
         assert len(cluster.sql(query.format("?"), in_utc)) == 2
     query = "SELECT {} FROM months ORDER BY windowstart LIMIT 1"
     for label, expected in ("DATE({})", date(2024, 10, 1)), ("FORMAT_TIMESTAMP({}, 'yyyy-MM')", "2024-10"):

@@ -26,7 +26,7 @@ def fail_once(broker: Broker, is_late: bool = False) -> None:
 
 
 def meanwhile(broker: Broker, call: Callable[[], object]) -> None:
-    """Run `call` in the next turn, at a point where other threads (and finalizers, up to 3.11) can run."""
+    """Run `call` in the next turn, at a point where other threads can run."""
     _replace_next(broker, lambda begin, *given: (call(), begin(*given))[1])
 
 

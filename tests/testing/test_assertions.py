@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 from unittest.mock import ANY
 
@@ -102,7 +102,7 @@ class Aliased(pydantic.BaseModel):
     order_id: int = pydantic.Field(alias="id")
 
 
-PLACED = datetime(2026, 1, 5, tzinfo=timezone.utc)
+PLACED = datetime(2026, 1, 5, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("format", [serde.json, serde.avro, serde.json_schema])

@@ -1,6 +1,6 @@
 """The warning for a test whose application and cluster have different times, and its remedies."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import freezegun
 import pytest
@@ -12,12 +12,12 @@ from streamlog.testing import drain
 from tests.support.named_warnings import warnings_as_errors
 
 WARNING = "test-clock-ahead"
-PAST = datetime(2024, 3, 15, tzinfo=timezone.utc)
+PAST = datetime(2024, 3, 15, tzinfo=UTC)
 needs_listener = pytest.mark.exclusive("the listener needs the brokers of this process")
 
 
 def in_days(days):
-    return datetime.now(timezone.utc) + timedelta(days)
+    return datetime.now(UTC) + timedelta(days)
 
 
 @pytest.fixture

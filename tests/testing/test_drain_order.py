@@ -3,7 +3,7 @@
 import asyncio
 import sqlite3
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -73,7 +73,7 @@ def test_scheduled_jobs_follow_by_due_time(streamlog_cluster, streamlog_clock, o
     def add(job):
         if job.value == 29 and not options:
             for number in 32, 31:
-                jobs.schedule(tasks, number, at=datetime(2020, 1, 1, tzinfo=timezone.utc) + timedelta(number))
+                jobs.schedule(tasks, number, at=datetime(2020, 1, 1, tzinfo=UTC) + timedelta(number))
             tasks.write(30)
 
     assert drained(jobs, add) == list(range(30 if options else 33))

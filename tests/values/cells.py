@@ -60,7 +60,7 @@ def is_exact(found: Any, sent: Any, forms: frozenset[Any]) -> bool:
     if isinstance(found, str) and is_text:
         try:
             found = PARSERS.get(kind, from_json)(found)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return False
         forms = JSON if kind in (dict, list) else forms
     if kind is dict and isinstance(found, dict) and "sparse" in forms:

@@ -1,6 +1,6 @@
 """The logical types: their schemas in each format, and their extreme values."""
 
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from math import inf, nan
 from typing import Any, NamedTuple
@@ -51,7 +51,7 @@ def connect_decimal(precision, scale):
 
 
 def utc(*parts):
-    return datetime(*parts, tzinfo=timezone.utc)
+    return datetime(*parts, tzinfo=UTC)
 
 
 INTEGER, NUMBER, STRING = {"type": "integer"}, {"type": "number"}, {"type": "string"}

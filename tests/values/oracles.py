@@ -10,7 +10,7 @@ written in both versions, to different partitions.
 import json
 import re
 from base64 import b64decode, b64encode
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from io import BytesIO
 from typing import Any, NamedTuple
@@ -30,7 +30,7 @@ from tests.schemas.samples import field, http, record
 from tests.values.logical_types import TYPES, Changed, Type
 
 FORMATS = ("avro", "avro_bare", "protobuf", "json_schema", "json_schema_bare", "json")
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 IMPORTS = [decimal_pb2.Decimal.DESCRIPTOR.file]
 IMPORTS += [module.DESCRIPTOR for module in (timestamp_pb2, wrappers_pb2, date_pb2, timeofday_pb2)]
 Field = descriptor_pb2.FieldDescriptorProto
@@ -181,7 +181,7 @@ def from_protobuf(value: Any) -> Any:
         case "Decimal":
             return Decimal(f"{int.from_bytes(value.value, 'big', signed=True)}E{-value.scale}")
         case "Timestamp":
-            return value.ToDatetime(timezone.utc)
+            return value.ToDatetime(UTC)
         case "Date":
             return date(value.year, value.month, value.day)
         case "TimeOfDay":

@@ -2,7 +2,7 @@
 
 import dataclasses
 import enum
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Annotated, Literal, TypedDict
 from uuid import UUID
@@ -111,7 +111,7 @@ def test_quick_test_of_keys_passes_only_their_exact_spelling(key, passed):
 def is_readable(codec, data):
     try:
         codec.deserialize(data)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return False
     return True
 
@@ -129,7 +129,7 @@ def test_values_are_converted_without_loss(kind, format):
         (Level, "3", Level.HIGH),
         (Decimal, exact, exact),
         (datetime, date(2026, 1, 5), datetime(2026, 1, 5)),
-        (datetime, "2026-01-05 10:00+02", datetime(2026, 1, 5, 8, tzinfo=timezone.utc)),
+        (datetime, "2026-01-05 10:00+02", datetime(2026, 1, 5, 8, tzinfo=UTC)),
         (date, "2026-01-05 00:00:00", date(2026, 1, 5)),
         (dict[int, float], {"1": Decimal("0.5")}, {1: 0.5}),
         (list[Line], '[{"Price": 9.5}]', [Line(Decimal("9.5"))]),

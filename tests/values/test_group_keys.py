@@ -1,6 +1,6 @@
 """Which values are the same key in groups and joins: time zones, signed zeros and bytes."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.schemas.samples import field, record, rows
 from tests.values.topics import EAST, send
 from tests.values.topics import cluster as cluster
 
-AT = datetime(2024, 1, 1, 8, tzinfo=timezone.utc)
+AT = datetime(2024, 1, 1, 8, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("is_each_a_batch", [False, True])

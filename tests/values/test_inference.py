@@ -1,6 +1,6 @@
 """The common kind of a field's values, and the columns within nested ones."""
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -35,7 +35,7 @@ def test_kind_of_an_integer_depends_on_its_size():
 
 def test_nulls_have_no_kind_and_time_zones_have_their_own():
     naive = datetime(2024, 3, 1)
-    assert kinds_of([None, True, naive.replace(tzinfo=timezone.utc), naive]) == {
+    assert kinds_of([None, True, naive.replace(tzinfo=UTC), naive]) == {
         *("boolean", "timestamptz", "timestamp")
     }
 

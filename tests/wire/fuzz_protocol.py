@@ -38,7 +38,7 @@ def read(data: bytes) -> None:
     elif kind == BATCH:
         try:
             parse_batch(rest, check_crc=False).records("t", 0)
-        except (CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError):
+        except CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError:
             pass
 
 

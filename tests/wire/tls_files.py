@@ -34,7 +34,7 @@ def make_tls_files(folder: Path) -> TlsFiles:
 
     request("ca", "/CN=authority", "-x509", "-days", "2", "-out", "ca.pem", "-addext", "keyUsage=keyCertSign")
     (folder / "names").write_text(
-        # Python 3.13 requires both.
+        # Python requires both.
         "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n"
     )
     for name, subject in (("listener", "/CN=localhost"), ("client", "/C=DE/O=example, inc./CN=alice")):

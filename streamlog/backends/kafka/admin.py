@@ -185,7 +185,7 @@ class Admin:
         try:
             future = request(client)
             deadline_ms = clock.monotonic_ms() + self._connection.request_ms
-            while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.13.
+            while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.14.
                 if wait([future], REFRESH_SECONDS).done:
                     break
                 if clock.monotonic_ms() >= deadline_ms:

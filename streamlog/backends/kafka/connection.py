@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import TimeoutError as LateError
 from contextlib import contextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, TypeVar
 
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, TopicCollection
@@ -101,10 +101,9 @@ librdkafka's default is ten times as long, which stalls consumers for that long 
 _UNREACHABLE: Final = (KafkaError._TIMED_OUT, KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN)
 
 T = TypeVar("T")
-P = ParamSpec("P")
 
 
-def _changes_topics(
+def _changes_topics[**P](
     method: Callable[Concatenate[Connection, P], None],
 ) -> Callable[Concatenate[Connection, P], None]:
     """Increment `Connection.version` when the call ends, so that producers refresh their metadata."""

@@ -132,7 +132,7 @@ class KafkaBackend:
         log: Any
         try:
             log = self.connection.partition(*tp)
-        except (LeaderNotAvailableError, NetworkError, StreamlogTimeoutError):
+        except LeaderNotAvailableError, NetworkError, StreamlogTimeoutError:
             log = self.connection.any_replica(*tp)
         # Only a manual assignment has to be passed on. In a group, the rebalance callbacks do that.
         self._is_assignment_applied = self.engine.membership is not None

@@ -16,9 +16,7 @@ Source: librdkafka 2.16, CONFIGURATION.md.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, Final
-
-from typing_extensions import Self
+from typing import Annotated, Any, Final, Self
 
 from streamlog.backends.kafka.refused_options import CONNECTION_PREFIXES, INSTEAD
 from streamlog.config import ClusterConfig, ConsumerConfig, ProducerConfig

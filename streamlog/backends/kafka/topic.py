@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka.admin import ConfigResource
 
@@ -14,12 +14,11 @@ from streamlog.errors import UnknownTopicOrPartitionError
 if TYPE_CHECKING:
     from streamlog.backends.kafka.connection import Connection
 
-ValueT = TypeVar("ValueT")
 TOPIC_CONFIG_SOURCE: Final = 1
 """The ConfigSource value of an option that was set on the topic itself."""
 
 
-def without_index(options: Mapping[str, ValueT]) -> dict[str, ValueT]:
+def without_index[ValueT](options: Mapping[str, ValueT]) -> dict[str, ValueT]:
     """Omit the topic option `index`, which Kafka would reject. Lookups give the same results without it."""
     return {option: value for option, value in options.items() if option != INDEX}
 

@@ -101,7 +101,7 @@ class LocalBackend:
         """Create the consumer's state for a newly assigned partition, and start watching it for new records."""
         try:
             partition = self._cluster.partition(tp.topic, tp.partition)
-        except (LeaderNotAvailableError, NetworkError, StreamlogTimeoutError):
+        except LeaderNotAvailableError, NetworkError, StreamlogTimeoutError:
             partition = self._cluster.any_replica(*tp)  # reading starts once there is a leader
         assigned = AssignedPartition(tp, partition)
         assigned.traffic = self._engine.traffic

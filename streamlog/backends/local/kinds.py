@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 from streamlog.client.services.internals import backend_of, is_shared
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeIs
+    from typing import TypeIs
 
     from streamlog.backends.local.shared import SharedDirectory
     from streamlog.client.backend import Backend

@@ -32,7 +32,7 @@ from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.owner_lock import locked_error
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from streamlog.backends.local.reader_cluster import ReaderCluster
     from streamlog.cluster.cluster import Opener

@@ -148,7 +148,7 @@ def _exchange(
     try:
         poller.add(connection)  # type: ignore[arg-type]
         connection.queue(data)
-        while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.13.
+        while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.14.
             if (left_ms := deadline_ms - runtime.clock.monotonic_ms()) <= 0:
                 break
             connection.flush()
@@ -156,7 +156,7 @@ def _exchange(
             for answers in connection.receive(frames.decoder(frames.Answers)):
                 found: Answers = answers
                 return found
-    except (EOFError, frames.MalformedFrameError):
+    except EOFError, frames.MalformedFrameError:
         pass
     finally:
         connection.close()

@@ -425,7 +425,7 @@ class SharedDirectory:
             deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
             if self.local is None or self._is_handing_over:
                 guest.greet_again()
-            while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.13.
+            while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.14.
                 if (local := self.local) is not None and not self._is_handing_over:
                     break
                 guest.check_usable()
@@ -567,7 +567,7 @@ class SharedDirectory:
             raise NeedsThread
         try:
             return local.topic_views(name)
-        except (NeedsThread, StreamlogError):
+        except NeedsThread, StreamlogError:
             self._unloaded_topics.add(name)
             raise NeedsThread from None
 

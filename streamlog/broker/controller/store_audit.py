@@ -271,7 +271,7 @@ def _position(store: Snapshot, log_id: int) -> tuple[int, int] | None:
     try:
         checkpoint = log.load_checkpoint(store, log_id)
         newest = log.newest_batch_end(store, log_id)
-    except (CorruptRecordError, CorruptStoreError):
+    except CorruptRecordError, CorruptStoreError:
         return None
     if checkpoint is None:
         return (0, 0) if newest is None else None
@@ -285,6 +285,6 @@ def _has_batch_of_epoch(store: Snapshot, log_id: int, offset: int, leader_epoch:
     """Return whether a replica has a batch at or after `offset` that the leader of this epoch wrote."""
     try:
         first = next(log.iterate_headers(store, log_id, offset), None)
-    except (CorruptRecordError, CorruptStoreError):
+    except CorruptRecordError, CorruptStoreError:
         return False
     return first is not None and first.header.leader_epoch == leader_epoch

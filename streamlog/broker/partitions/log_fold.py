@@ -14,7 +14,7 @@ used to skip some.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 PIECE_KEYS_MAX: Final = 2048
 READ_BYTES: Final = 4 * 1024 * 1024
 
-Latest: TypeAlias = dict[bytes, bytes]
+type Latest = dict[bytes, bytes]
 
 
 def no_pause() -> None:

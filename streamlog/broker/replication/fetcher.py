@@ -211,7 +211,7 @@ class ReplicaFetcher:
                     batches = self._read(
                         source, leader_replica, position, view.log_end_offset, bytes_left, reads
                     )
-                except (CorruptRecordError, FencedLeaderEpochError, OffsetOutOfRangeError):
+                except CorruptRecordError, FencedLeaderEpochError, OffsetOutOfRangeError:
                     continue  # the fetch request will run into the same error
                 size_bytes = sum([batch.size_bytes for batch in batches])
             parts.append(CopiedPart(partition, position, batches, view.high_watermark, view.log_start_offset))
@@ -357,7 +357,7 @@ class ReplicaFetcher:
         try:
             if self._follower.id in self._peers.image.partition(*key).replicas:
                 return self._follower.partition(*key)
-        except (UnknownTopicOrPartitionError, CorruptStoreError):
+        except UnknownTopicOrPartitionError, CorruptStoreError:
             pass  # a corrupt log has no known end offset, but must not block the others
         except ReplicaNotAvailableError:
             self._follower.advance()  # its turns are still deleting the previous copy of the log

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.runtime import TurnLock
-
-ResultT = TypeVar("ResultT")
 
 
 class TurnBarrier:
@@ -24,7 +22,7 @@ class TurnBarrier:
         self.outbox: deque[Callable[[], None]] = deque()
 
 
-def without_turns(handler: RequestHandler, lock: TurnLock, action: Callable[[], ResultT]) -> ResultT:
+def without_turns[ResultT](handler: RequestHandler, lock: TurnLock, action: Callable[[], ResultT]) -> ResultT:
     """Call `action` under `lock`, postponing the turns and `close` calls that this thread requests."""
     barrier = cast("RequestHandler", TurnBarrier(lock))
     busy = handler.busy

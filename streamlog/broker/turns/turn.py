@@ -43,7 +43,7 @@ import sys
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.turns.pending import DEFER, Pending, Tick, Turn, chain
 from streamlog.errors import (
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from streamlog.metrics import Timer
 
 __all__ = ("DEFER", "Pending", "RequestHandler", "Tick", "Turn")
-Decide: TypeAlias = Callable[[Turn, Pending, Any], object]
+type Decide = Callable[[Turn, Pending, Any], object]
 TURN_BYTES_MAX: Final = 8 * 1024 * 1024
 TURN_REQUESTS_MAX: Final = 512
 TURN_MS_MAX: Final = 5

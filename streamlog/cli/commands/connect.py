@@ -317,7 +317,7 @@ def _copy(
                     "streamlog: stopping after the current batch; press Ctrl-C again to stop immediately"
                 )
             worker.close()
-        except (KeyboardInterrupt, Terminated):  # a second signal
+        except KeyboardInterrupt, Terminated:  # a second signal
             worker.leave()
             raise
         _print_summary(worker, steps, terminal)

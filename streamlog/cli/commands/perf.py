@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import random
+from datetime import UTC
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.cli.arguments import (
@@ -427,9 +428,9 @@ def _report_consumed(
 
 def _format_timestamp(timestamp_ms: int) -> str:
     """Format a timestamp as yyyy-MM-dd HH:mm:ss:SSS, as Kafka's tool does."""
-    from datetime import datetime, timezone
+    from datetime import datetime
 
-    local_time = datetime.fromtimestamp(timestamp_ms / 1000, timezone.utc).astimezone()
+    local_time = datetime.fromtimestamp(timestamp_ms / 1000, UTC).astimezone()
     return f"{local_time:%Y-%m-%d %H:%M:%S}:{timestamp_ms % 1000:03d}"
 
 

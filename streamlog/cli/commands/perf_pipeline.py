@@ -226,7 +226,7 @@ def _imported(path: str, stack: ExitStack) -> Any:
     try:
         with share_by_default():
             module = import_program(Path(path))
-    except (CommandError, StreamlogError):
+    except CommandError, StreamlogError:
         raise
     except Exception as error:
         raise CommandError(f"cannot import {path}: {describe_error(error)}") from error

@@ -117,7 +117,7 @@ class Production:
             return
         try:
             fields = msgspec.json.decode(row, type=dict[str, msgspec.Raw])
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             return
         if set(key.lower().split(",")) <= set(map(str.lower, fields)):
             self._terminal.warn(

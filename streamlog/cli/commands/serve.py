@@ -167,7 +167,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.note("streamlog: restarting with the options of a program that opens the directory")
         try:
             _await_program(arguments.dir)
-        except (KeyboardInterrupt, Terminated):
+        except KeyboardInterrupt, Terminated:
             break
     return 0
 
@@ -216,7 +216,7 @@ def _serve(
             terminal.flush()
             shared = shared_directory_of(cluster)
             wait_for_signal(None if shared is None else shared.restart_request)
-        except (KeyboardInterrupt, Terminated):
+        except KeyboardInterrupt, Terminated:
             return False  # the normal way to stop the server
         # Keep the free ports that were chosen. Those of several brokers are not consecutive, so they cannot be given.
         if len(cluster.brokers) == 1:

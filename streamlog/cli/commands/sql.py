@@ -194,7 +194,7 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
     with ExitStack() as stack:
         try:
             cluster = stack.enter_context(writing(arguments))
-        except (StreamlogError, PermissionError):  # such as an exclusive owner, or no permission to write
+        except StreamlogError, PermissionError:  # such as an exclusive owner, or no permission to write
             cluster = stack.enter_context(reading(arguments))
         yield cluster
 

@@ -238,7 +238,7 @@ def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool)
     try:
         while running_apps and not failures and not stdin_closed:
             changed.wait(WAIT_MS_MAX)
-    except (KeyboardInterrupt, Terminated):
+    except KeyboardInterrupt, Terminated:
         if stop_at_end:  # otherwise this is the normal way to stop
             raise
     finally:

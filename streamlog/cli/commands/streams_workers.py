@@ -89,7 +89,7 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
     try:
         for supervisor in supervisors:
             _join(supervisor)
-    except (KeyboardInterrupt, Terminated):
+    except KeyboardInterrupt, Terminated:
         if "--stop-at-end" in arguments:  # otherwise this is the normal way to stop
             raise
     finally:

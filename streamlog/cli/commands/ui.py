@@ -99,6 +99,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 terminal.line(f"the console for {arguments.dir} is at {console.url} (press Ctrl-C to stop)")
             terminal.flush()
             wait_for_signal()
-        except (KeyboardInterrupt, Terminated):
+        except KeyboardInterrupt, Terminated:
             pass  # the normal way to stop the console
     return 0

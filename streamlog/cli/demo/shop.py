@@ -27,7 +27,7 @@ from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.formatting import timestamp
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 TICK_MS: Final = 200
 HISTORY_MS: Final = 40_000

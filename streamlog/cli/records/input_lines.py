@@ -98,7 +98,7 @@ class LineSource:
         """Return whether the input is a pipe or terminal that delivers nothing for a short while."""
         try:
             return self._file is not None and not platform.is_readable(self._file.fileno(), SLICE_SECONDS)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def _content(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -126,7 +126,7 @@ def _reader(file: BinaryIO) -> Callable[[], bytes | None]:
     """Return a function that returns the next bytes, b"" at the end of the file, or None on a timeout."""
     try:
         descriptor = file.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return lambda: file.read(_CHUNK_BYTES)
     # A Windows console delivers UTF-8 only through its file object.
     is_console = platform.IS_WINDOWS and file.isatty()

@@ -73,7 +73,7 @@ def _type_of(path: str, text: str) -> str:
         return "PROTOBUF"
     try:
         document = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):  # the format's parser reports the error
+    except msgspec.DecodeError, RecursionError:  # the format's parser reports the error
         return "JSON" if '"$schema"' in text else "AVRO"
     while isinstance(document, dict) and document.get("type") not in _AVRO_TYPES:
         kind = document.get("type")

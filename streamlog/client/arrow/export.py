@@ -303,7 +303,7 @@ class TopicView:
                     part = with_converted_keys(part, self._text_keys)
                 yield part
 
-    def _whole(self, parts: Generator[Columns, None, None]) -> Iterator[Columns]:
+    def _whole(self, parts: Generator[Columns]) -> Iterator[Columns]:
         if self._cluster is None or self._views is None:  # an end that the caller has given stays
             yield from parts
             return
@@ -311,7 +311,7 @@ class TopicView:
         with closing(LogFollower(self._cluster, self._no_records.topic)) as follower:
             yield from follower.with_replacements(parts, spans + self._later, self._views)
 
-    def _read(self, consumer: Consumer) -> Generator[Columns, None, None]:
+    def _read(self, consumer: Consumer) -> Generator[Columns]:
         reject_recreated_topics(consumer)
         consumer.assign(list(self._ranges))
         if self._cluster is not None:  # the ranges may be those of an earlier topic
@@ -405,7 +405,7 @@ class TopicView:
             return self._arrow.concat_tables(
                 [self._schema.empty_table(), block], promote_options="permissive"
             )
-        except (self._arrow.ArrowInvalid, self._arrow.ArrowTypeError):
+        except self._arrow.ArrowInvalid, self._arrow.ArrowTypeError:
             # Only the parser converts large integers. Before pyarrow 21, only the parser can reorder fields too.
             field = self._schema.field("value")
             values = self._parsed(part.values or [], self._arrow.schema([field]))

@@ -45,8 +45,7 @@ from streamlog.runtime import call_all
 
 if TYPE_CHECKING:
     from datetime import timedelta
-
-    from typing_extensions import Self, Unpack
+    from typing import Self, Unpack
 
     from streamlog.client.cluster.registry import OpenCluster
     from streamlog.client.consuming.consumer import Consumer

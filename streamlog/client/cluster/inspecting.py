@@ -16,7 +16,7 @@ from streamlog.client.handles import (
 )
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.cluster.partition_states import PartitionState
 

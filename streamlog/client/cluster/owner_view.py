@@ -46,7 +46,7 @@ def produced(cluster: Cluster) -> Iterable[tuple[str, str, int]]:
     if not cluster.is_owner:
         try:
             return msgspec.convert(_ask_owner(cluster, "producers"), list[tuple[str, str, int]])
-        except (UnsupportedOperationError, StreamlogTimeoutError):
+        except UnsupportedOperationError, StreamlogTimeoutError:
             pass
     return backend_of(cluster).metrics.produced.totals()
 

@@ -22,8 +22,7 @@ from streamlog.runtime import call_in_thread
 
 if TYPE_CHECKING:
     from os import PathLike
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.admin import Listener
     from streamlog.client.state_store import StateStore

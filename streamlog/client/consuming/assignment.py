@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from re import Pattern
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.client.handles import TopicList, listed, name_of
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.engine import ConsumerEngine
 
 Listener = Callable[[list[TopicPartition]], object]
-Topics: TypeAlias = TopicList | Pattern[str]
+type Topics = TopicList | Pattern[str]
 
 
 def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
@@ -131,7 +131,7 @@ class Assignment:
             cluster.topic_for_client(tp.topic)
             try:
                 cluster.partition(tp.topic, tp.partition)
-            except (LeaderNotAvailableError, NetworkError):
+            except LeaderNotAvailableError, NetworkError:
                 pass  # the partition exists and will be read once it has a leader
 
     def subscribe(

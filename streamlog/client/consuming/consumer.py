@@ -27,8 +27,7 @@ from streamlog.runtime.hooks.pollers import caller_id
 
 if TYPE_CHECKING:
     from datetime import datetime
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.backend import Backend
     from streamlog.client.cluster_core import ClusterCore

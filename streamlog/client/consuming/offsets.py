@@ -10,7 +10,7 @@ Sources: Kafka OffsetFetcher, AutoOffsetResetStrategy; KIP-1106 (durations).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 BY_DURATION: Final = "by_duration:"
 
 
-PartitionLike: TypeAlias = TopicPartition | tuple[str | Handle, int]
-Partitions: TypeAlias = PartitionLike | Iterable[PartitionLike]
+type PartitionLike = TopicPartition | tuple[str | Handle, int]
+type Partitions = PartitionLike | Iterable[PartitionLike]
 """One partition or an iterable of partitions."""
 
 

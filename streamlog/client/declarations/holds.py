@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.declarations.descriptions import descriptions_of
@@ -79,7 +79,7 @@ def _summary(hold: Hold) -> dict[str, Any]:
     if hold.expires_ms is None:
         state = "up to date"
     else:
-        expiry = datetime.fromtimestamp(hold.expires_ms / 1000, timezone.utc)
+        expiry = datetime.fromtimestamp(hold.expires_ms / 1000, UTC)
         state = f"behind; without progress, the hold ends on {expiry:%Y-%m-%d}"
     return {
         "kind": reader.kind,

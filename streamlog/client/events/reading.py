@@ -9,7 +9,7 @@ waits until the key's records that were already in the log are below it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -25,12 +25,11 @@ if TYPE_CHECKING:
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
-ResultT = TypeVar("ResultT")
 PAUSE_MS_MAX: Final = 32
 _RETRIED: Final = (*TRANSIENT_ERRORS, ClosedError)  # a broker's store closes when the broker stops
 
 
-def read_key(
+def read_key[ResultT](
     backend: LogBackend,
     topic: str,
     number: int,

@@ -572,7 +572,7 @@ class RunFailed(BaseException):
         self.error = error
 
 
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
@@ -630,7 +630,7 @@ def with_origin(error: Exception, records: Sequence[Record]) -> Exception:
     for (topic, partition), (first, *rest) in offsets.items():
         span = f"offsets {first} to {rest[-1]}" if rest else f"offset {first}"
         note = f"while handling topic {topic!r}, partition {partition}, {span}"
-        if hasattr(error, "add_note") and note not in getattr(error, "__notes__", ()):
+        if note not in getattr(error, "__notes__", ()):
             with suppress(AttributeError):  # the exception is a frozen dataclass
                 error.add_note(note)
     return error

@@ -49,8 +49,7 @@ def attach(exception: BaseException, error: BaseException) -> None:
         seen.add(id(past))
         last = past
     last.__context__ = error
-    if hasattr(exception, "add_note"):
-        exception.add_note(f"cleanup also raised {type(error).__name__}: {error}")
+    exception.add_note(f"cleanup also raised {type(error).__name__}: {error}")
 
 
 def error_for_record(batch: ProducerBatch, index: int) -> BaseException:

@@ -6,12 +6,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, repeat
 from operator import add
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from streamlog._native import speedups
 from streamlog.record import Headers
 
-ResultT = TypeVar("ResultT")
 RECORD_OVERHEAD_BYTES: Final = 8
 """Estimated size of a record in a columnar batch, excluding its key and value."""
 
@@ -79,7 +78,7 @@ class Outgoing(NamedTuple):
             taken = ends[end - 1]
 
 
-def _chosen(column: list[ResultT], indexes: list[int]) -> list[ResultT]:
+def _chosen[ResultT](column: list[ResultT], indexes: list[int]) -> list[ResultT]:
     return [column[index] for index in indexes]
 
 
@@ -111,7 +110,7 @@ def record_sizes(keys: list[bytes | None], values: list[bytes | None]) -> list[i
         ]
 
 
-def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Iterator[ResultT]:
+def of_each[ResultT](function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Iterator[ResultT]:
     """Apply `function` to each record's headers.
 
     Consecutive records that share one headers object, such as the lines of a file, need only one call.

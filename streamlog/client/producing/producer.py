@@ -46,8 +46,7 @@ from streamlog.runtime.hooks.forks import is_current
 
 if TYPE_CHECKING:
     from datetime import datetime
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
@@ -201,7 +200,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         try:
             buffer = self._topics[topic]
             is_known = buffer.image is buffer.images.get(topic)
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             is_known = False
         if not is_known:
             buffer = self._backend.buffer_of(topic)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from streamlog.errors import StreamlogError
     from streamlog.record import Record, TopicPartition
 
-Outcome: TypeAlias = "tuple[Job, int, int]"
+type Outcome = tuple[Job, int, int]
 """A job, one of the outcomes of `core.share.share_events`, and the delay of a release or return in milliseconds."""
-Place: TypeAlias = tuple[str, int, int]
+type Place = tuple[str, int, int]
 """The topic, partition and offset of a job."""
 
 

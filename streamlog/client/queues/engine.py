@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from streamlog.config.share_config import ShareConsumerConfig
     from streamlog.record import Record, TopicPartition
 
-T = TypeVar("T")
 
 FETCH_WORK_US: Final = 10_000
 """A consumer that takes jobs one by one fetches as many as it handles in this time."""
@@ -330,7 +329,7 @@ def describe_job(job: Record) -> str:
     return f"{name} (key {shown[:KEY_CHARACTERS_MAX]})"
 
 
-def _drain(queue: deque[T]) -> list[T]:
+def _drain[T](queue: deque[T]) -> list[T]:
     """Remove and return the items of a queue that another thread also uses."""
     items = []
     while queue:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 from itertools import dropwhile, takewhile
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from streamlog.client.cluster_core import runtime_of
 from streamlog.client.queues.failed_jobs import described_failure, failed_jobs
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.config.share_config import ShareConsumerConfig
 
-JobState: TypeAlias = Literal["running", "waiting", "delayed"]
+type JobState = Literal["running", "waiting", "delayed"]
 STATES: Final[tuple[JobState, ...]] = ("running", "waiting", "delayed")
 NAMES_TIMEOUT_MS: Final = 2_000
 

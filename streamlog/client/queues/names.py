@@ -7,12 +7,12 @@ emails-0@17    a job's name: the topic, partition and offset of the record that 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from streamlog.client.queues.backend import Place
 
-Position: TypeAlias = tuple[int, int]
+type Position = tuple[int, int]
 """The partition and offset of a dead letter."""
 
 

@@ -19,8 +19,7 @@ from streamlog.runtime.hooks.pollers import caller_id
 
 if TYPE_CHECKING:
     from datetime import timedelta
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.queues.backend import Place
     from streamlog.config.durations import Seconds

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
 from msgspec.structs import replace
 
@@ -70,7 +70,7 @@ DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level
 """Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
 OFFSET_RESET: Final = ShareGroupConfig.DOTTED["auto_offset_reset"]
 PRODUCER_OPTIONS: Final = ("key_serializer", "value_serializer", "partitioner", "max_request_size")
-ChosenJob: TypeAlias = str | QueuedJob[Any, Any] | ScheduledJob[Any, Any] | FailedJob[Any, Any]
+type ChosenJob = str | QueuedJob[Any, Any] | ScheduledJob[Any, Any] | FailedJob[Any, Any]
 
 
 class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):

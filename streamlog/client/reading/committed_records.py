@@ -89,7 +89,7 @@ def with_later_records(
     cluster: ClusterClients,
     topic: str,
     partitions: int,
-    parts: Generator[Columns, None, None],
+    parts: Generator[Columns],
     fields: frozenset[str] = ALL_FIELDS,
 ) -> Iterator[Columns]:
     """Yield the records of a `read_committed` scan that has not begun, and then the committed ones that it omits."""

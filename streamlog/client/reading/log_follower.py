@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import cached_property
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.broker.partitions.reading import aborted_in_read, corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -41,7 +41,7 @@ HEADERS_MAX: Final = 1_000
 PART_RECORDS: Final = 10_000
 Span = tuple[int, range]
 """A partition and some of its offsets."""
-LogStart: TypeAlias = "ReplicaState | LogPosition"
+type LogStart = ReplicaState | LogPosition
 """The state of a partition when a read began."""
 
 
@@ -93,16 +93,14 @@ class LogFollower:
     def _views_after_failover(self) -> tuple[str, Sequence[ReplicaState]]:
         return self._backend.topic_views(self._topic)
 
-    def read(self, ranges: Mapping[int, range]) -> Generator[Columns, None, None]:
+    def read(self, ranges: Mapping[int, range]) -> Generator[Columns]:
         """Yield the records in each partition's range of offsets, which must all be stable.
 
         A caller that stops early must close the generator or this object before it reads again.
         """
         return self.read_spans(ranges.items())
 
-    def read_spans(
-        self, spans: Iterable[Span], fields: frozenset[str] = ALL_FIELDS
-    ) -> Generator[Columns, None, None]:
+    def read_spans(self, spans: Iterable[Span], fields: frozenset[str] = ALL_FIELDS) -> Generator[Columns]:
         """Like `read`, but a directory's partition may have several ranges, which may reach the high watermark."""
         if not self.is_remote:
             yield from self._read_directly(spans, fields)
@@ -115,17 +113,17 @@ class LogFollower:
 
     def read_whole(
         self, spans: Sequence[Span], starts: Sequence[LogStart], fields: frozenset[str] = ALL_FIELDS
-    ) -> Generator[Columns, None, None]:
+    ) -> Generator[Columns]:
         """Like `read_spans`, for spans that reach the end that the topic had at the `starts` of the read."""
         return self.with_replacements(self.read_spans(spans, fields), spans, starts, fields)
 
     def with_replacements(
         self,
-        parts: Generator[Columns, None, None],
+        parts: Generator[Columns],
         spans: Sequence[Span],
         starts: Sequence[LogStart],
         fields: frozenset[str] = ALL_FIELDS,
-    ) -> Generator[Columns, None, None]:
+    ) -> Generator[Columns]:
         """Yield the records of some spans, and then the `replacements` in the partitions where they have gaps."""
         missing: Counter[int] = Counter()
         for number, offsets in spans:
@@ -138,7 +136,7 @@ class LogFollower:
 
     def replacements(
         self, spans: Sequence[Span], starts: Sequence[LogStart], fields: frozenset[str] = ALL_FIELDS
-    ) -> Generator[Columns, None, None]:
+    ) -> Generator[Columns]:
         """Yield the later records that compaction may have kept in place of those in some spans that have been read.
 
         `read_ends` has the rule. They start after a partition's first span, because a transaction that was open there

@@ -224,7 +224,7 @@ def _lines(values: list[bytes | None]) -> Sequence[str]:
         lines = text.split("\n")
         if len(lines) == len(values) and "\r" not in text and "\x1b" not in text:
             return lines
-    except (TypeError, UnicodeDecodeError):  # A value is null or is not UTF-8.
+    except TypeError, UnicodeDecodeError:  # A value is null or is not UTF-8.
         pass
     return [line_of(value or b"") for value in values]
 

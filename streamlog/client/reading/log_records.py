@@ -87,7 +87,7 @@ class LogRecords:
         if row not in self._fields:
             try:
                 fields = _decode_object(quote_non_finite(self.values[row] or b""))
-            except (msgspec.DecodeError, UnicodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeError, RecursionError:
                 fields = {}
             self._fields[row] = {name.lower(): field for name, field in fields.items()}
         return self._fields[row]

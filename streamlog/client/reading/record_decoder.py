@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import repeat
 from operator import attrgetter
@@ -159,7 +159,7 @@ class RecordDecoder:
             if isinstance(key, (Decimal, tuple)) and isinstance(self.formats.key, serde.TypedSerde):
                 return identity(key)  # 1.5 equals 1.50, although they are serialized differently
             if isinstance(key, datetime) and key.tzinfo is not None:
-                key = key.astimezone(timezone.utc)
+                key = key.astimezone(UTC)
             return serde.to_bytes(self._serialize(self.topic, key, None, None)[0], "key")
         except DeserializationError:
             return None

@@ -238,7 +238,7 @@ def _findings_in(run: list[Record]) -> Iterator[tuple[str, _Finding]]:
     for record in reversed(run):
         try:
             row = _decode_row(record.value or b"")
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             continue
         for name in row.keys() - found:
             if (cell := row[name]) and not is_missing(cell):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import islice
 from typing import Final
 
@@ -11,7 +11,7 @@ import msgspec
 
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
 
-EPOCH: Final = datetime.fromtimestamp(0, timezone.utc)
+EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MICROSECOND: Final = timedelta(microseconds=1)
 ALIASES: Final = {
     "@hourly": "0 * * * *",
@@ -82,7 +82,7 @@ def recurrence_of(cron: object, zone: object, every: object) -> Recurrence | Non
         return Recurrence(every_ms=every_ms)
     if not isinstance(cron, str):
         reject_argument("cron", cron, "an expression such as '0 3 * * *'")
-    name = "UTC" if zone is None or zone is timezone.utc else getattr(zone, "key", zone)
+    name = "UTC" if zone is None or zone is UTC else getattr(zone, "key", zone)
     if not isinstance(name, str):
         reject_argument("timezone", zone, "a name such as 'Europe/Berlin', or a ZoneInfo")
     return Recurrence(" ".join(cron.split()), name)
@@ -90,7 +90,7 @@ def recurrence_of(cron: object, zone: object, every: object) -> Recurrence | Non
 
 def datetime_of(time_us: int) -> datetime:
     """Convert microseconds since the epoch to a time in UTC, or to the latest one that `datetime` has."""
-    return EPOCH + min(time_us * MICROSECOND, datetime.max.replace(tzinfo=timezone.utc) - EPOCH)
+    return EPOCH + min(time_us * MICROSECOND, datetime.max.replace(tzinfo=UTC) - EPOCH)
 
 
 def microseconds_of(time: datetime) -> int:
@@ -102,7 +102,7 @@ def _zone(name: str) -> tzinfo:
     from zoneinfo import ZoneInfo
 
     try:
-        return timezone.utc if name == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+        return UTC if name == "UTC" else ZoneInfo(name)
+    except KeyError, ValueError, OSError:
         hint = "; if this system has no time zone database, run pip install tzdata"
         reject_argument("timezone", name, "a name such as 'Europe/Berlin'", hint)

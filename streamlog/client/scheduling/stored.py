@@ -159,5 +159,5 @@ def decoded_job(value: bytes) -> Job | None:
     """Decode a job. Return None if the value is not one."""
     try:
         return msgspec.msgpack.decode(value, type=Job)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None

@@ -140,7 +140,7 @@ def _create_topic(cluster: ClusterClients) -> None:
     replicas = None if is_remote(cluster) else min(INTERNAL_FACTOR_MAX, len(cluster.brokers))
     try:
         DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED | FLOW_OPTIONS, replicas)
-    except (PolicyViolationError, ConfigError):  # a hosted Kafka service may prescribe these options
+    except PolicyViolationError, ConfigError:  # a hosted Kafka service may prescribe these options
         DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED, replicas)
 
 

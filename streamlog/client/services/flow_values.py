@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.client.cluster_core import backend_of, component_of
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, FAILING_OVER, retry
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streamlog.record import Record
 
 RECORDS_MAX: Final = 2**31 - 1
-Values: TypeAlias = dict[bytes | None, bytes | None]
+type Values = dict[bytes | None, bytes | None]
 _outages: Final[ContextVar[list[LeaderNotAvailableError] | None]] = ContextVar("streamlog.flow", default=None)
 """Within `last_known_values`, the errors of the lookups that have found no leader."""
 

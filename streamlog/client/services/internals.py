@@ -6,7 +6,7 @@ This module names `Cluster`, so the modules below that class import their access
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from streamlog.client.cluster_core import (
     AsyncCore,
@@ -74,8 +74,6 @@ __all__ = [
     "use_registry_of",
 ]
 
-T = TypeVar("T")
-
 
 class AsyncCluster(AsyncCore):
     """The base class of `streamlog.aio.Cluster`, for the packages that cannot import it."""
@@ -84,7 +82,7 @@ class AsyncCluster(AsyncCore):
         self._blocking = blocking
 
 
-def blocking_of(cluster: AsyncCluster | T) -> Cluster | T:
+def blocking_of[T](cluster: AsyncCluster | T) -> Cluster | T:
     """Return the blocking cluster that an asyncio cluster wraps, and anything else unchanged."""
     return cluster._blocking if isinstance(cluster, AsyncCluster) else cluster
 

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from streamlog.client.services.cluster_clients import ClusterClients
     from streamlog.runtime import Waiter
 
-T = TypeVar("T")
 NAMES_TIMEOUT_MS: Final = 5_000
 DEAD_LETTERS: Final = "errors.deadletterqueue.topic.name"
 STEM_CHARACTERS_MAX: Final = 180
@@ -59,7 +58,7 @@ class _Overdue:
         """Do nothing, since closing the cluster ends the calls with an error."""
 
 
-def call_within(
+def call_within[T](
     cluster: ClusterClients, calls: Mapping[str, Callable[[], T]], timeout_ms: int
 ) -> dict[str, T | StreamlogError]:
     """Make a call for each queue concurrently, and return their results or errors."""

@@ -56,7 +56,7 @@ class ClassVersions:
         check_may_block()
         try:
             version = self._descriptions.views()
-        except (UnknownTopicOrPartitionError, AuthorizationError):
+        except UnknownTopicOrPartitionError, AuthorizationError:
             return _Others([], [])
         cached = self._cached
         if cached[0] != version:

@@ -344,7 +344,7 @@ class TableReplica:
             return None if self._add_within_limit(rows, parts) is None else count
 
     def _add_within_limit(self, rows: StoredRows, parts: Iterable[Columns]) -> int | None:
-        # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.13.
+        # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.14.
         count = 0
         for part in parts:
             count += len(part)

@@ -174,7 +174,7 @@ class Topic(PartitionedTopic[K, V]):
         after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> Generator[Record[K, V], None, None]: ...
+    ) -> Generator[Record[K, V]]: ...
     def read(
         self,
         *,
@@ -185,7 +185,7 @@ class Topic(PartitionedTopic[K, V]):
         after: str | None = None,
         follow: bool = False,
         on_error: str | Callable[[Record, Exception], Any] = "raise",
-    ) -> Generator[Record[K, V], None, None]:
+    ) -> Generator[Record[K, V]]:
         """Iterate over the committed records that the topic has now. Those of each partition are in order.
 
         Args:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streamlog.config.durations import Seconds
 
 
-class FollowedRecords(Generator[Record[K, V], None, None]):
+class FollowedRecords(Generator[Record[K, V]]):
     """The result of `read(follow=True)`: an iterator that waits for new records. Any thread may close it."""
 
     def __init__(self, reading: TopicReading) -> None:

@@ -57,7 +57,7 @@ class DecodingPolicy:
         self._on_error = on_error
         self.raises = on_error == "raise"
 
-    def records(self, batches: Iterable[Batch]) -> Generator[Record, None, None]:
+    def records(self, batches: Iterable[Batch]) -> Generator[Record]:
         """Yield the decoded records, and apply the policy to the others."""
         for batch in batches:
             if isinstance(batch, list):
@@ -189,11 +189,11 @@ class TopicReading:
             yield from self._indexed(unread, start)
             yield from follower.read(self._trimmed(follower, unread, self._until))
 
-    def records(self) -> Generator[Record, None, None]:
+    def records(self) -> Generator[Record]:
         """Yield the records, and apply the error policy."""
         return self.policy.records(self.batches())
 
-    def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch, None, None]:
+    def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch]:
         """Yield the matching records among those that are committed at the first call, or at `fix_start`."""
         check_open(self.cluster)
         self._has_fixed_end = self._start is not None or self._until is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast, overload
 
 from msgspec import Struct
 
@@ -39,7 +39,6 @@ RowId = tuple[str, bytes]
 """A topic and a canonical key."""
 Scheduling = tuple[Schedule, Callable[[], Mapping[str, Any]]]
 """A queue's schedule, and a function that declares the queue and returns the options of its serializers."""
-MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
 
 class RowState(Struct):
@@ -131,7 +130,7 @@ def ends_of(views: Sequence[ReplicaState]) -> list[tuple[int, int]]:
     return [(view.leader_epoch, view.high_watermark) for view in views]
 
 
-def _own(method: MethodT) -> MethodT:
+def _own[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Let a method make the plain calls that its caller may not, as to register a schema."""
 
     @wraps(method)

@@ -152,7 +152,7 @@ class _Scan:
             self._drop_moved_rows()
             try:
                 self._delete_rows()
-            except (DiskFullError, StoreFullError):
+            except DiskFullError, StoreFullError:
                 after.owed = self._rows
                 self._end_offset = min(self._end_offset, after.offset)
                 break

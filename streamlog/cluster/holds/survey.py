@@ -112,7 +112,7 @@ def load_stalls(metadata: Environment) -> Stalls:
         value = log.get_extra(snapshot, ENVIRONMENT_LOG_ID, STALLS_KIND)
     try:
         return {} if value is None else msgspec.msgpack.decode(value, type=Stalls)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return {}
 
 

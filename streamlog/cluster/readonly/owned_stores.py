@@ -21,12 +21,12 @@ ResultT = TypeVar("ResultT")
 Action = Callable[[dict[int, Environment], dict[int, Fault]], ResultT]
 
 
-def with_owned_stores(cluster: BrokerCluster, action: Action[ResultT]) -> ResultT:
+def with_owned_stores[ResultT](cluster: BrokerCluster, action: Action[ResultT]) -> ResultT:
     """Call `action` with the brokers' stores and the faults of those that cannot be opened."""
     for _ in range(ATTEMPTS_MAX - 1):
         try:
             return _attempt(cluster, action)
-        except (ClosedError, IllegalStateError):
+        except ClosedError, IllegalStateError:
             cluster.check_usable()
         cluster.runtime.waiter().wait(1)
     return _attempt(cluster, action)
@@ -39,7 +39,7 @@ def audit_owned(cluster: BrokerCluster) -> Audit:
     )
 
 
-def _attempt(cluster: BrokerCluster, action: Action[ResultT]) -> ResultT:
+def _attempt[ResultT](cluster: BrokerCluster, action: Action[ResultT]) -> ResultT:
     def open_store(path: str) -> Environment:
         for store in list(cluster.environments):
             if store.location == path and not store.closing:

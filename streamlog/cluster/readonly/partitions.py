@@ -221,7 +221,7 @@ class PollingWatcher(Watcher):
         watches = list(self._seen)
         try:
             views = self._cluster.views([watch.source for watch in watches])
-        except (LeaderNotAvailableError, NetworkError):
+        except LeaderNotAvailableError, NetworkError:
             views = [None] * len(watches)  # the consumer finds out which partitions must wait for a leader
         for watch, view in zip(watches, views, strict=True):
             if view is None or view != self._seen.get(watch):

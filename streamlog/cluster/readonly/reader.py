@@ -195,7 +195,7 @@ class ClusterReader:
             except ClosedError:  # an owner has begun to recover the stores
                 if attempt + 1 == ATTEMPTS_MAX:
                     raise
-            except (CorruptStoreError, NotAStreamlogDirectoryError):
+            except CorruptStoreError, NotAStreamlogDirectoryError:
                 # The owner may still be creating its files, or may have allocated pages without writing them
                 # yet.
                 if attempt + 1 == ATTEMPTS_MAX or self.owner() is None:

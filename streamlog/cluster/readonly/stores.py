@@ -204,7 +204,7 @@ def audit_snapshots(
     image = ClusterImage()
     try:
         load_image(metadata, image, 0)
-    except (CorruptRecordError, CorruptStoreError, UnsupportedFormatError):
+    except CorruptRecordError, CorruptStoreError, UnsupportedFormatError:
         # The error is not lost: any later read of the metadata log raises it, and `verify` reports it.
         return Audit(dict(unopened))
     return audit_stores(directory, image, metadata, dict(zip(broker_ids, stores, strict=True)), unopened)

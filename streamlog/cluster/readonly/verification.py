@@ -330,7 +330,7 @@ class _Verification:
                         name, log_id, "the list of leader epochs cannot be decoded", actual=error
                     )
                     return
-                except (CorruptRecordError, CorruptStoreError):
+                except CorruptRecordError, CorruptStoreError:
                     return  # already reported
             history = EpochHistory(tuple(EpochEntry(*entry) for entry in entries))
             if any(not (a[0] < b[0] and a[1] < b[1]) for a, b in pairwise(entries)):

@@ -39,7 +39,7 @@ def nearest_replica(cluster: BrokerCluster, leader: Partition, rack: str, offset
             continue
         try:
             replica = broker.partition(leader.topic, leader.number)
-        except (UnknownTopicOrPartitionError, ReplicaNotAvailableError):
+        except UnknownTopicOrPartitionError, ReplicaNotAvailableError:
             continue
         view = replica.view
         if view is None or replica.topic_id != leader.topic_id or replica.leader_id != home.id:

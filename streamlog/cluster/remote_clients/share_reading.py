@@ -237,7 +237,7 @@ def pieces_of(
                 bounds.setdefault(producer_id, []).extend((first, marker))
         try:
             header = parse_header(value, BATCH_START)
-        except (CorruptRecordError, InvalidRecordError):
+        except CorruptRecordError, InvalidRecordError:
             is_hidden = False  # the read reports it
         else:
             if header.base_offset >= end:

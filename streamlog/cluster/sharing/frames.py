@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from struct import Struct
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -221,13 +221,11 @@ class Relayed(Frame, frozen=True):
     request: dict[str, Any]
 
 
-ToHost: TypeAlias = (
+type ToHost = (
     Hello | Produce | Coordinate | Call | AwaitAccepted | Ask | Answers
     | WatchPartition | UnwatchPartition | WatchGroup | UnwatchGroup | Listen
 )  # fmt: skip
-FromHost: TypeAlias = (
-    Welcome | Rejected | Status | Results | Reply | Changed | GroupChanged | Relayed | Answers
-)
+type FromHost = Welcome | Rejected | Status | Results | Reply | Changed | GroupChanged | Relayed | Answers
 
 
 # -- the events of `Coordinate` ------------------------------------------------------------------------------
@@ -307,7 +305,7 @@ def reply_to(request: api.CoordinatorRequest, value: bytes) -> Any:
 
 # -- errors --------------------------------------------------------------------------------------------------
 
-_ErrorFields: TypeAlias = tuple[str, str, list[tuple[str, Any, bool]], Any]
+type _ErrorFields = tuple[str, str, list[tuple[str, Any, bool]], Any]
 """The form of an exception in a frame: its class name, message, attributes and cause.
 
 Each attribute is (name, value, whether the value is a tuple), because msgpack turns tuples into lists.

@@ -123,7 +123,7 @@ class GuestReader(ClusterReader):
         """Return a partition for a consumer to watch. If its leader is down, return an unreadable placeholder."""
         try:
             return self.partition(topic, number)
-        except (LeaderNotAvailableError, NetworkError):
+        except LeaderNotAvailableError, NetworkError:
             image = self.topic(topic)
             return _LeaderlessPartition(
                 self, image, number, self.topic_config(topic), self.topic_meters(topic)

@@ -362,7 +362,7 @@ class Link:
     def _receive(self, connection: Connection) -> None:
         try:
             self._deliver(connection, connection.receive(self._decode))
-        except (EOFError, frames.MalformedFrameError):
+        except EOFError, frames.MalformedFrameError:
             connection.abort()
         except BaseException:
             connection.abort()

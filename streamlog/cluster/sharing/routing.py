@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.format.batch import Batch
 
-Entry: TypeAlias = tuple[str, int, "Batch", str | None, bool]
+type Entry = tuple[str, int, Batch, str | None, bool]
 """The fields of a `frames.ProduceEntry`: topic, partition, parsed batch, transactional ID and `joins_transaction`."""
-OnReply: TypeAlias = Callable[[Any, StreamlogError | None], None]
+type OnReply = Callable[[Any, StreamlogError | None], None]
 
 
 def produce(

@@ -113,7 +113,7 @@ class SocketListener:
             try:
                 descriptor, _ = self.socket._accept()  # type: ignore[attr-defined]
                 connection = SocketConnection(_socket.socket(fileno=descriptor), self._runtime)
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return None
         if self._binding.secret:
             connection.secret = self._binding.secret

@@ -35,7 +35,7 @@ def database_for(url: str) -> Database:
             f"pip install 'streamlog-embedded[{dialect.name}]'",
             option="url",
         ) from None
-    except (sa.exc.ArgumentError, KeyError, ValueError):
+    except sa.exc.ArgumentError, KeyError, ValueError:
         raise ConfigError(
             f"{without_passwords(url)!r} is not a supported database URL; allowed: sqlite:///FILE, "
             "postgresql://USER:PASSWORD@HOST/DATABASE, mysql://USER:PASSWORD@HOST/DATABASE",

@@ -163,6 +163,6 @@ def _object(content: bytes, decoder: Any) -> Fields | None:
         return None
     try:
         fields: Fields = decoder.decode(content)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     return fields

@@ -9,7 +9,7 @@ import re
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from math import isfinite
 from typing import Any, Final
@@ -168,7 +168,7 @@ class MySql(Database):
 
     def _utc(self, value: str) -> datetime | str:
         try:
-            return (timestamp_of(value) - self._offset).replace(tzinfo=timezone.utc)
+            return (timestamp_of(value) - self._offset).replace(tzinfo=UTC)
         except ValueError:  # the zero date
             return value
 
@@ -446,7 +446,7 @@ def _single(value: Any) -> Any:
     """Round to single precision, because MySQL compares a FLOAT key with its parameter as doubles."""
     try:
         return struct.unpack("<f", struct.pack("<f", column_values.to_decimal(value)))[0]
-    except (OverflowError, struct.error):
+    except OverflowError, struct.error:
         raise ValueError from None
 
 

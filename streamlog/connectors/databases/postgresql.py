@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import date, timezone
+from datetime import UTC, date
 from decimal import Context, Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -313,7 +313,7 @@ def _timestamptz(value: Any) -> date | str:
     """Convert a value for a column with a time zone. A value without one is in UTC, not in the session's."""
     if isinstance(value, str) and _NAMED_ZONE.fullmatch(value) and value[-3:].upper() not in (" AM", " PM"):
         return value
-    return column_values.to_timestamp(value).replace(tzinfo=timezone.utc)
+    return column_values.to_timestamp(value).replace(tzinfo=UTC)
 
 
 def _date_range(convert: Converter, value: Any) -> str:

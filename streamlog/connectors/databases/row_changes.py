@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ DELETE: Final = "delete"
 TRUNCATE: Final = "truncate"
 MOVE: Final = "move"
 """An update of the primary key. Unlike a delete and an insert, it keeps the rows that reference the row."""
-
-_T = TypeVar("_T")
 
 
 class Change(msgspec.Struct, gc=False):
@@ -192,10 +190,10 @@ def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change
     return [changes[index] for index in _referenced_first(range(len(changes)), parents)]
 
 
-def _referenced_first(items: Iterable[_T], referenced: Callable[[_T], list[_T]]) -> list[_T]:
+def _referenced_first[T](items: Iterable[T], referenced: Callable[[T], list[T]]) -> list[T]:
     """Sort topologically, keeping the given order where possible. Unlike `graphlib`, this tolerates cycles."""
-    ordered: list[_T] = []
-    visited: set[_T] = set()
+    ordered: list[T] = []
+    visited: set[T] = set()
     stack = [(item, False) for item in reversed(list(items))]
     while stack:
         item, is_ready = stack.pop()

@@ -61,7 +61,7 @@ def table_columns(
         columns, cells = _of_values(target, records, values, optional)
         if (target.event_key or not ignores_keys) and any(record.key is not None for record in records):
             columns |= _of_keys(target, records, columns, cells, is_by_fields)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         return None
     for name, _ in target.origin:
         columns[name] = field_reader(name.removeprefix("_"))(records)

@@ -144,7 +144,7 @@ class EarlierReads:
         try:
             origin = Origin(os.getcwd(), store, self.is_filtered, parsing)
             msgspec.json.encode(origin)
-        except (OSError, UnicodeError):  # the working directory was deleted, or a path is not UTF-8
+        except OSError, UnicodeError:  # the working directory was deleted, or a path is not UTF-8
             return Origin("", None, self.is_filtered, parsing)
         return origin
 
@@ -227,5 +227,5 @@ class _Files:
 def _holds(file: ListedFile, log: Log) -> bool:
     try:
         return holds(file, log)
-    except (OSError, StreamlogError):  # this is reported when the file is read
+    except OSError, StreamlogError:  # this is reported when the file is read
         return False

@@ -34,7 +34,7 @@ class ExcludedFields:
             try:
                 names |= {} if record.value is None else fields_of(record.value)
                 rows.append(self._columns.removed_from(record))
-            except (msgspec.DecodeError, UnicodeError):
+            except msgspec.DecodeError, UnicodeError:
                 if record.value.strip():
                     unfit.append(record)
         if names and not (self._are_optional and self.has_found):

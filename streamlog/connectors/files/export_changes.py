@@ -76,7 +76,7 @@ def _columns(row: Record) -> dict[str, str]:
     """Return a row's column names by their case-folded form."""
     try:
         fields = msgspec.json.decode(row.value or b"", type=dict[str, msgspec.Raw])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return {}
     return {name.casefold(): name for name in fields}
 

@@ -38,7 +38,7 @@ def open_listed(file: ListedFile) -> BinaryIO:
     return content
 
 
-def chunks_of(file: ListedFile, encoding: str | None = None) -> Generator[bytes, None, None]:
+def chunks_of(file: ListedFile, encoding: str | None = None) -> Generator[bytes]:
     """Yield the whole content of a file. With an `encoding`, it is converted to UTF-8."""
     with open_listed(file._replace(encoding=file.encoding or encoding)) as content:
         yield from iter(partial(content.read, CHUNK_BYTES), b"")

@@ -256,7 +256,7 @@ class Logs:
             try:
                 if unchanged.get(file.path) != file:
                     self._verify(file)
-            except (OSError, StreamlogError):  # this is reported when the file is read
+            except OSError, StreamlogError:  # this is reported when the file is read
                 if file.path != path:  # the inode may have been reused
                     self._homeless.add(number)
 

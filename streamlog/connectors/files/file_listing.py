@@ -165,7 +165,7 @@ class Listing:
             is_link = S_ISLNK(status.st_mode)
             if is_link:
                 status = os.stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if is_link and self._resolves(path):
                 self._unresolved.add(path)
             if is_link:

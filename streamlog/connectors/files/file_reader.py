@@ -194,7 +194,7 @@ class FileReader:
         try:
             if self._lines_before_start is None:
                 self._lines_before_start = self._count_lines(self.start)
-        except (OSError, StreamlogError):
+        except OSError, StreamlogError:
             return f"{self._path}, line {passed + 1} after byte {self.start}"
         first = self._lines_before_start + passed + 1
         return f"{self._path}, " + (f"one of lines {first} to {first + more}" if more else f"line {first}")

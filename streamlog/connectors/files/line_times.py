@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -140,7 +140,7 @@ class LineTimes:
         self._accepted = accepted
         self._note = note
         self._time_group = time_group
-        self._today = datetime.fromtimestamp(file.modified_ns // 10**9, timezone.utc).date()
+        self._today = datetime.fromtimestamp(file.modified_ns // 10**9, UTC).date()
 
     def __call__(
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
@@ -256,7 +256,7 @@ def _time_field(value: bytes, today: date) -> _Written | None:
     """Return the time of a JSON object."""
     try:
         fields = {name.lower(): field for name, field in _decode_object(value).items()}
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     found = log_field(fields, "time", today)
     return None if found is None else _Written(found[1])

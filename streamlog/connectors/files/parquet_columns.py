@@ -128,7 +128,7 @@ def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
         values = _converted(values, others, kind)
     try:
         return arrow.array(values, arrow_type(arrow, kind))
-    except (arrow.ArrowException, OverflowError):
+    except arrow.ArrowException, OverflowError:
         raise ValueError from None
 
 

@@ -16,7 +16,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -651,7 +651,7 @@ def _day(record: Record) -> str | None:
     if record.timestamp == NO_TIMESTAMP:
         return None
     try:
-        return datetime.fromtimestamp(record.timestamp / 1000, timezone.utc).date().isoformat()
+        return datetime.fromtimestamp(record.timestamp / 1000, UTC).date().isoformat()
     except (OverflowError, OSError) as error:
         raise ValueError(f"the timestamp {record.timestamp} is out of range for a date") from error
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from typing import Any, Final
 
 import msgspec
@@ -101,7 +101,7 @@ class PatternRecords:
         self._log = log
         self._options = options
         self._note = note
-        self._today: date = datetime.fromtimestamp(modified_ms / 1000, timezone.utc).date()
+        self._today: date = datetime.fromtimestamp(modified_ms / 1000, UTC).date()
 
     def __call__(
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool

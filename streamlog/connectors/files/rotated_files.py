@@ -387,5 +387,5 @@ def _may_hold(file: ListedFile, logs: Logs, number: str) -> bool:
         return False
     try:
         return logs.may_hold(file, number)
-    except (OSError, StreamlogError):
+    except OSError, StreamlogError:
         return False

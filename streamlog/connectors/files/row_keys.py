@@ -43,7 +43,7 @@ def with_keys(records: list[Record], columns: Sequence[str], is_first: bool = Tr
 def _row(record: Record) -> dict[str, Any]:
     try:
         row = LOSSLESS.decode(record.value or b"")
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return {}
     return row if isinstance(row, dict) else {}
 

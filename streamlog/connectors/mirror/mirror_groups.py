@@ -62,7 +62,7 @@ class GroupOffsets:
             try:
                 if ahead:
                     moved[name] = self._commit(name, ahead)
-            except (NonEmptyGroupError, CommitFailedError):
+            except NonEmptyGroupError, CommitFailedError:
                 continue  # a member has just joined
             if all(self._copies.has_reached(place, commit.offset) for place, commit in committed.items()):
                 self._synchronized[name] = committed

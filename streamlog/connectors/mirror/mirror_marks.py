@@ -143,7 +143,7 @@ def _is_transaction_marker(consumer: Consumer, tp: TopicPartition, offset: int) 
         return False
     try:
         _, batches = backend.reader_of(assigned).read(assigned.replica, offset, 1)
-    except (CorruptRecordError, OffsetOutOfRangeError):
+    except CorruptRecordError, OffsetOutOfRangeError:
         return False
     return bool(batches) and batches[0].is_control and batches[0].base_offset <= offset
 

@@ -78,7 +78,7 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.moving import applications
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer

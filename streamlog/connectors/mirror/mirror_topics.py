@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from re import Pattern
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.topics.topic import Topic
 
-Wanted: TypeAlias = TopicList | Pattern[str] | None
+type Wanted = TopicList | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
 
 INTERNAL_PREFIX: Final = "__"

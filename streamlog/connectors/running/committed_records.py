@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from streamlog.record import Record, TopicPartition
 
 
-def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Generator[Record, None, None]:
+def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Generator[Record]:
     """Yield a partition's committed records from an offset, or from its beginning if that is later."""
     with cluster.consumer(
         isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True

@@ -69,7 +69,7 @@ def _respelled(key: bytes, layouts: dict[frozenset[str], Layout]) -> bytes:
         if layout == own and key.find(b"{", 1) < 0:
             return key
         values = {name: _respelled(bytes(fields[name]), layouts) for name in names}
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return key
     if layout == own and all(values[name] == bytes(fields[name]) for name in names):
         return key

@@ -251,7 +251,7 @@ def _fields_of(value: bytes) -> dict[str, msgspec.Raw] | None:
     """Split a JSON object, which may contain NaN. Return None if it is invalid, or its names are not UTF-8."""
     try:
         return _decode_fields(quote_non_finite(value))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 
@@ -259,7 +259,7 @@ def _decoded(raw: msgspec.Raw) -> Any:
     """Decode a field. One that Python cannot represent, such as 1e999, is returned as text."""
     try:
         return msgspec.json.decode(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return bytes(raw).decode("utf-8", "backslashreplace")
 
 

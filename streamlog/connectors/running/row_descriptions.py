@@ -94,5 +94,5 @@ def could_have_written(rows: Description, record: Record) -> bool:
         row = msgspec.json.decode(record.value or b"", type=dict[str, msgspec.Raw])
         cell = bytes(row[rows.key_columns[0]])
         return not is_change(record.headers) and record.key in (cell, str(msgspec.json.decode(cell)).encode())
-    except (msgspec.DecodeError, UnicodeError, LookupError):
+    except msgspec.DecodeError, UnicodeError, LookupError:
         return False

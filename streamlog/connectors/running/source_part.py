@@ -27,7 +27,7 @@ from streamlog.errors import RecordTooLargeError, SerializationError, StreamlogE
 from streamlog.record import NO_TIMESTAMP, Record
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.cluster.cluster import Cluster
 

@@ -125,7 +125,7 @@ class HttpClient:
         """
         try:
             origin, target, _ = parse_url(urljoin(self.origin + base, link))
-        except (ConfigError, ValueError):
+        except ConfigError, ValueError:
             raise ConnectorError(f"{self.origin} links or redirects to an invalid URL") from None
         if origin != self.origin:
             raise ConnectorError(

@@ -692,7 +692,7 @@ class HttpSource(Source):
                 f"{self._client.origin} responded in another encoding ({error}); name it with --encoding"
             )
             raise AwayError(message) from None
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             start = response.body[:60].decode("utf-8", "replace")
             raise AwayError(f"{self._client.origin} responded with invalid JSON: {start!r}") from None
         found = content if self._items is None else json_at(content, self._items)

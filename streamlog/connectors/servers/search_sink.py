@@ -26,7 +26,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import chain, repeat
 from typing import Any, Final
 from urllib.parse import unquote
@@ -258,7 +258,7 @@ class SearchSink(HttpSink):
             try:
                 if _decode_document(value).timestamp is msgspec.UNSET:  # fast path for most records
                     return b'%b%d"}}\n%b%b%b\n' % (self._create, record.offset, self._time, ms, value[1:])
-            except (msgspec.DecodeError, RecursionError):
+            except msgspec.DecodeError, RecursionError:
                 pass
         fields, has_time = self._fields(record, value)
         if key is not None and self._key_ignore is None and self._ignores_key(record):
@@ -288,7 +288,7 @@ class SearchSink(HttpSink):
     def _cache_fragments(self, second: int, place: str, topic: str) -> None:
         """Cache the fragments shared by records from the same partition and second."""
         try:
-            time = datetime.fromtimestamp(second, timezone.utc)
+            time = datetime.fromtimestamp(second, UTC)
         except (OverflowError, OSError) as error:
             raise ValueError(f"timestamp {second}000 is out of range") from error
         self._second, self._place, self._topic = second, place, topic
@@ -301,7 +301,7 @@ class SearchSink(HttpSink):
         if value and value[0] in OBJECT_STARTS:
             try:
                 has_time = _decode_document(value).timestamp is not msgspec.UNSET
-            except (msgspec.DecodeError, RecursionError):
+            except msgspec.DecodeError, RecursionError:
                 pass  # not JSON, although it starts like an object
             else:
                 if value.find(b"\n") >= 0:

@@ -170,7 +170,7 @@ def _json(value: bytes | None) -> bytes:
         return b"null"
     try:
         _check(value)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return msgspec.json.encode(value.decode("utf-8", "backslashreplace"))
     return value
 

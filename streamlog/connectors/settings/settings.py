@@ -10,8 +10,7 @@ from __future__ import annotations
 import json
 import os
 import re
-import sys
-from importlib import import_module
+import tomllib
 from typing import Any
 
 import msgspec
@@ -87,7 +86,7 @@ def _read(name: str) -> Any:
     try:
         if suffix == ".json":
             return json.loads(text, object_pairs_hook=_without_duplicates)
-        return import_module("tomllib" if sys.version_info >= (3, 11) else "tomli").loads(text)
+        return tomllib.loads(text)
     except ValueError as error:
         hints = [hint for pattern, hint in _HINTS if re.search(pattern, text)]
         raise ConfigError("; ".join([f"{name} cannot be read: {error}", *hints]), option="file") from error

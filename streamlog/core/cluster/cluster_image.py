@@ -161,7 +161,7 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     def settings(self) -> TopicSettings:
         return TopicSettings(len(self.partitions), len(self.partitions[0].targets), self.config)
 
-    def overrides(self, cluster: "ClusterConfig") -> dict[str, str]:
+    def overrides(self, cluster: ClusterConfig) -> dict[str, str]:
         """Return the options that replace the defaults for topics. The transaction log has its own minimum ISR."""
         if self.name != TRANSACTION_STATE_TOPIC:
             return self.config
@@ -178,7 +178,7 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
             )
         return self.partitions[number]
 
-    def altered(self, **changes: Any) -> "TopicImage":
+    def altered(self, **changes: Any) -> TopicImage:
         """Return a copy with some fields changed, which keeps the original settings."""
         topic, original = msgspec.structs.replace(self, **changes), self.original or self.settings
         return msgspec.structs.replace(topic, original=None if original == topic.settings else original)

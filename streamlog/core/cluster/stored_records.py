@@ -5,8 +5,6 @@ Those formats store an empty ISR with one member. A last known leader shows that
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from streamlog.core.cluster.cluster_image import (
@@ -17,10 +15,8 @@ from streamlog.core.cluster.cluster_image import (
     PartitionsChanged,
 )
 
-RecordT = TypeVar("RecordT", bound=MetadataRecord)
 
-
-def from_stored(record: RecordT) -> RecordT:
+def from_stored[RecordT: MetadataRecord](record: RecordT) -> RecordT:
     """Return the record for a value that was decoded from the log or from a checkpoint."""
     if isinstance(record, PartitionsChanged):
         changes = [replace(change, partition=_loaded(change.partition)) for change in record.changes]

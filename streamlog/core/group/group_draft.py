@@ -17,7 +17,7 @@ Sources: Kafka GroupMetadataManager (classic groups), which spreads this logic o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -75,7 +75,7 @@ class OffsetsHeld(msgspec.Struct, frozen=True, gc=False):
     records: list[tuple[Key, Value]]
 
 
-GroupChange: TypeAlias = GroupChanged | SessionExtended | OffsetsStored | OffsetsHeld | TransactionEnded
+type GroupChange = GroupChanged | SessionExtended | OffsetsStored | OffsetsHeld | TransactionEnded
 
 
 class GroupDraft(msgspec.Struct):

@@ -13,7 +13,7 @@ Not implemented: the `reason` field (KIP-800).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streamlog.core.group.consumer_members import PartitionId
     from streamlog.core.transaction.producer_state import ProducerState
 
-Owned: TypeAlias = frozenset[tuple[str, int]]
+type Owned = frozenset[tuple[str, int]]
 """The partitions that a member reports as its own, as (topic id, partition number) pairs."""
 
 # ----------------------------------------------------------------------------------------------------------
@@ -214,7 +214,7 @@ class ForceRebalance(msgspec.Struct, frozen=True, gc=False):
     """An injected fault that starts a rebalance although the members and topics are unchanged."""
 
 
-Request: TypeAlias = (
+type Request = (
     JoinGroup
     | SyncGroup
     | Heartbeat
@@ -225,9 +225,7 @@ Request: TypeAlias = (
     | OffsetDelete
     | DeleteGroup
 )
-GroupEvent: TypeAlias = (
-    Request | ExpireOffsets | TopicsDeleted | StaleOffsets | ExtendDeadlines | ForceRebalance
-)
+type GroupEvent = Request | ExpireOffsets | TopicsDeleted | StaleOffsets | ExtendDeadlines | ForceRebalance
 
 
 # ----------------------------------------------------------------------------------------------------------

@@ -28,10 +28,9 @@ one that is Dead or `is_vacant`, and creates a new one on demand.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import Final, assert_never
 
 import msgspec
-from typing_extensions import assert_never
 
 from streamlog.core.cluster.cluster_image import TopicImage
 from streamlog.core.group import (

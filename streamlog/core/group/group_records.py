@@ -46,7 +46,7 @@ from __future__ import annotations
 
 import struct
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -55,8 +55,6 @@ from streamlog.core.kafka_types import TypesReader, TypesWriter
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.record import TopicPartition
-
-ValueT = TypeVar("ValueT", ConsumerMember, TargetMetadata)
 
 OFFSET_COMMIT_KEY_VERSION: Final = 1
 GROUP_METADATA_KEY_VERSION: Final = 2
@@ -306,7 +304,9 @@ def encode_consumer_value(value: ConsumerMember | TargetMetadata | None) -> byte
     return None if value is None else msgspec.msgpack.encode(value)
 
 
-def decode_consumer_value(value: bytes, kind: type[ValueT]) -> ValueT:
+def decode_consumer_value[ValueT: (ConsumerMember, TargetMetadata)](
+    value: bytes, kind: type[ValueT]
+) -> ValueT:
     try:
         return msgspec.msgpack.decode(value, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -5,7 +5,7 @@ Sources: InitProducerIdRequest.json, AddPartitionsToTxnRequest.json, EndTxnReque
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -76,4 +76,4 @@ class ExpireTransactionalId(msgspec.Struct, frozen=True):
     expiration_ms: int
 
 
-TransactionEvent: TypeAlias = InitProducerId | AddPartitions | EndTxn | MarkersWritten | ExpireTransactionalId
+type TransactionEvent = InitProducerId | AddPartitions | EndTxn | MarkersWritten | ExpireTransactionalId

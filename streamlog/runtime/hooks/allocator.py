@@ -46,5 +46,5 @@ def limit_malloc_arenas() -> None:
         import ctypes
 
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, MALLOC_ARENAS_MAX)
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         pass  # no ctypes, or a C library without arenas

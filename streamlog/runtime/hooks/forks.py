@@ -79,7 +79,7 @@ def is_worker() -> bool:
     try:
         with open(platform.proc_file("self/stat"), "rb") as file:
             return bool(int(file.read().rpartition(b")")[2].split()[6]) & PF_FORKNOEXEC)
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return False
 
 
@@ -103,7 +103,7 @@ def _disconnect_sockets() -> None:
 
 
 def _forget_lock_waiters() -> None:
-    """Empty CPython's table of the threads that wait for locks, as `os.fork` does from Python 3.13.
+    """Empty CPython's table of the threads that wait for locks, as `os.fork` does.
 
     Its entries are on the stacks of the parent's threads. The child's threads reuse those stacks, after which
     releasing any lock can crash or hang.
@@ -115,7 +115,7 @@ def _forget_lock_waiters() -> None:
 
         # The public PyOS_AfterFork_Child aborts unless the parent has called PyOS_BeforeFork.
         clear = ctypes.PYFUNCTYPE(None)(("_PyParkingLot_AfterFork", ctypes.pythonapi))
-    except (OSError, ImportError, AttributeError):
+    except OSError, ImportError, AttributeError:
         return
     clear()
 
@@ -153,8 +153,7 @@ def _mark_current() -> None:
 
 
 _mark_current()
-if sys.version_info >= (3, 13):
-    if_unannounced(_forget_lock_waiters)
+if_unannounced(_forget_lock_waiters)
 in_child(_forking_threads.clear)
 in_child(_disconnect_sockets)
 platform.register_at_fork(

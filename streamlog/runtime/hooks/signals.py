@@ -291,7 +291,7 @@ def _is_of_asyncio_run(handler: Any) -> bool:
 
     After an error such as SystemExit, `asyncio.run` removes its handler first and then cancels the tasks. If one of
     them put the handler back, it would stay forever. Only the call stack distinguishes this phase from another
-    cancellation. In Python 3.10, `asyncio.run` installs no handler.
+    cancellation.
     """
     if getattr(getattr(handler, "func", None), "__module__", "") != "asyncio.runners":
         return False

@@ -44,7 +44,7 @@ def lock_bytes_for_file(descriptor: int, kind: int, start: int, length: int = 1)
     """Try to set a lock that belongs to this open file, so that closing another does not end it. Linux only."""
     try:
         fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _REQUEST.pack(kind, os.SEEK_SET, start, length, 0))
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 
@@ -61,7 +61,7 @@ def lock_bytes_for_process(descriptor: int, kind: int, start: int, length: int =
     operation = fcntl.LOCK_UN if kind == UNLOCKED else _OPERATIONS[kind] | fcntl.LOCK_NB
     try:
         fcntl.lockf(descriptor, operation, length, start)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 

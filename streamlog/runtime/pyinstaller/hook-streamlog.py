@@ -1,6 +1,5 @@
 """Bundle the modules that streamlog imports by name, and leave out the extras that the program does not import."""
 
-import sys
 from pathlib import Path
 
 _PACKAGE = Path(__file__).parents[2]
@@ -14,7 +13,6 @@ hiddenimports = [
     if set(parts).isdisjoint(_TOOLS)
 ]
 hiddenimports += ["streamlog._native._speedups", "bz2", "lzma", "zoneinfo"]
-hiddenimports.append("tomllib" if sys.version_info >= (3, 11) else "tomli")
 warn_on_missing_hiddenimports = False  # the C extension is optional
 
 excludedimports = [

@@ -55,7 +55,7 @@ def _lenient(read: Callable[..., Any]) -> Callable[..., Any]:
     def lenient(stored: Any, *schemas: Any) -> Any:
         try:
             return read(stored, *schemas)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return stored
 
     return lenient
@@ -254,7 +254,7 @@ class AvroSchema(Parsed, Codec):
         with_names = has_names or self.has_ambiguous_unions
         try:
             value = self._read(self._for_reading, data, start, reader, with_names)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             value = self._read(self._for_lenient_reading, data, start, reader, with_names)
             self.has_read_raw_values = True
         return with_branches(value, self._ambiguous) if with_names and not has_names else value
@@ -270,7 +270,7 @@ class AvroSchema(Parsed, Codec):
             if self._bounds.is_needed:
                 self._bounds.check(data, start)
             value = schemaless_reader(buffer, schema, reader, has_names)
-        except (EOFError, IndexError, StopIteration, MemoryError):
+        except EOFError, IndexError, StopIteration, MemoryError:
             raise ValueError("the data is truncated, or was not written with this schema") from None
         if buffer.tell() != len(data):
             raise ValueError(f"{len(data) - buffer.tell()} bytes are left over after the value")
@@ -360,7 +360,7 @@ class AvroSchema(Parsed, Codec):
             schemaless_writer(buffer, _parsed(Nesting(node, self.named, logical=False).schema), value)
             buffer.seek(0)
             return schemaless_reader(buffer, _parsed(Nesting(node, self.named).schema), None)
-        except (ValueError, OverflowError):  # another registry has accepted it
+        except ValueError, OverflowError:  # another registry has accepted it
             return None
 
 

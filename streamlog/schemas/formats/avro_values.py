@@ -8,7 +8,7 @@ the branch of each union, which they pass on as a `(name, value)` tuple.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Context, Decimal
 from enum import Enum
 from math import log10
@@ -113,7 +113,7 @@ _PRIMITIVES: Final[dict[str, Convert]] = {
 
 def _timestamp(per_second: int, is_local: bool) -> Callable[[datetime], int]:
     def convert(value: datetime) -> int:
-        value = value.replace(tzinfo=timezone.utc) if is_local else as_instant(value)
+        value = value.replace(tzinfo=UTC) if is_local else as_instant(value)
         return (value - EPOCH) // _MICROSECOND * per_second // 1_000_000
 
     return convert

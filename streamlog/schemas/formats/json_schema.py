@@ -83,7 +83,7 @@ class JsonSchema(Parsed, Codec):
         self.text = dumped(self.root)
         try:
             kind: Any = validators.validator_for(self.root, default=Draft7Validator)
-        except (TypeError, AttributeError):
+        except TypeError, AttributeError:
             raise _invalid('"$schema" must be a string') from None
         self.problem: str | None = None
         """The first violation that does not prevent reading. Another registry may have accepted the schema."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from streamlog.errors import SerializationError
 from streamlog.runtime.clock import is_local_time_utc
@@ -18,4 +18,4 @@ def as_instant(value: datetime) -> datetime:
             "value.replace(tzinfo=timezone.utc) for one in UTC, or use Avro's local-timestamp-micros",
             is_mistake=True,
         )
-    return value.replace(tzinfo=timezone.utc)
+    return value.replace(tzinfo=UTC)

@@ -126,7 +126,7 @@ def file_of(name: str, text: str, known: Mapping[str, File]) -> File:
     elif re.fullmatch("[A-Za-z0-9+/]+={0,2}", text.strip()):
         try:
             file = File.FromString(b64decode(text.strip(), validate=True))
-        except (ValueError, DecodeError):
+        except ValueError, DecodeError:
             raise invalid("it is neither .proto text nor a base64 FileDescriptorProto") from None
     else:
         available = imported(_IMPORT.findall(text), known, {})

@@ -198,7 +198,7 @@ class MessageCodec(Codec):
     def _read_time(self, read: Convert, message: Any) -> Any:
         try:
             return read(message)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.has_read_raw_values = True
             return {field.name: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
 

@@ -155,7 +155,7 @@ class Compiler:
             body = f"{self.value(reported)}({body}, {self.value(self._conversions)})"
         try:
             made: Callable[..., list[Any]] = eval(f"lambda {arguments}: {body}", self.names)
-        except (SyntaxError, MemoryError, RecursionError):  # Python limits the nesting of parentheses.
+        except SyntaxError, MemoryError, RecursionError:  # Python limits the nesting of parentheses.
             raise error_at(self.scope.text, 0, 1, "too many operators in one expression") from None
         return made
 

@@ -10,18 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import chain, combinations, islice
-from typing import Final, TypeVar
+from typing import Final
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.parsing.tree_transforms import parts_of
 
-T = TypeVar("T")
 ATTEMPTS_MAX: Final = 64
 
 
-def with_file_types(
+def with_file_types[T](
     query: syntax.Query, topics: Callable[[], Sequence[TopicSource]], plan: Callable[[], T]
 ) -> T:
     """Call `plan`. If it fails, try the other reading for as few of the named columns as possible."""

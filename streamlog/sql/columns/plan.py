@@ -579,7 +579,7 @@ class Plan:
 
 def follow(
     text: str, query: syntax.Query, table: QueryInput, parameters: Parameters
-) -> tuple[list[str], Callable[[], Generator[list[Column], None, None]]]:
+) -> tuple[list[str], Callable[[], Generator[list[Column]]]]:
     """Plan a push query that reads directly from its source.
 
     Returns:
@@ -590,7 +590,7 @@ def follow(
         message = "PARTITION BY is not supported in a push query; use it in CREATE STREAM ... AS SELECT"
         raise error_at(text, query.partition_by[0].at, query.partition_by[0].width, message)
 
-    def blocks() -> Generator[list[Column], None, None]:
+    def blocks() -> Generator[list[Column]]:
         for count, block in chosen_rows(plan, table, plan.rows.used(plan.inputs), follows=True):
             yield [plan.rows.compute(column.expression, block, count) for column in plan.selected]
 

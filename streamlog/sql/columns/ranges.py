@@ -165,6 +165,6 @@ def _span(value: SqlValue, operand: syntax.Expression) -> tuple[int, int] | None
             return to_ms(value), to_ms(value) + 1
         if type(value) in (int, float, Decimal) and -END < value < END:
             return math.floor(value), math.ceil(value)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         pass
     return None

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,7 +30,6 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.parsing.tree_transforms import parts_of
 
-T = TypeVar("T")
 SEARCHED_MAX: Final = 100_000
 """A topic with up to this many records is searched in full even for a likely misspelling."""
 NEW_FIELDS_MAX: Final = 200
@@ -43,7 +42,7 @@ _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError)
 
 
-def with_rare_fields(
+def with_rare_fields[T](
     text: str, query: syntax.Query, topics: Sequence[TopicSource], plan: Callable[[], T]
 ) -> T:
     """Call `plan`, and repeat that for as long as more records of the query's topics could resolve its error."""

@@ -235,7 +235,7 @@ class Scan:
                 if len(part):
                     yield part
 
-    def _polled(self, partitions: list[TopicPartition], fields: set[str]) -> Generator[Columns, None, None]:
+    def _polled(self, partitions: list[TopicPartition], fields: set[str]) -> Generator[Columns]:
         with self.topic.consumer() as consumer:
             consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
             yield from read_ranges(consumer, self._offsets(consumer, partitions), {*fields, COPY_HEADERS})

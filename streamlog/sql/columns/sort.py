@@ -32,7 +32,7 @@ def representatives(column: Column) -> Column:
             return ["".join(column)]
         if kind in (int, float) and type(total := sum(column)) in (int, float) and total == total:
             return [total]
-    except (TypeError, ArithmeticError):
+    except TypeError, ArithmeticError:
         pass
     return column
 

@@ -64,5 +64,5 @@ def spelling_range(text: str) -> tuple[str, str]:
     try:
         day = date.fromisoformat(normalized_time(text)[:_DATE_CHARS])
         return str(day - timedelta(days=1)), str(day + timedelta(days=2))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return "", "~"

@@ -841,7 +841,7 @@ class TopicSource:
         parts = self._polled(fields, count, follows)
         return self.without_copies(parts if follows else self.with_later_rows(parts, fields), fields)
 
-    def with_later_rows(self, parts: Generator[Columns, None, None], fields: set[str]) -> Iterator[Columns]:
+    def with_later_rows(self, parts: Generator[Columns], fields: set[str]) -> Iterator[Columns]:
         """Extend the scan of a table, which has not begun, to the committed records after an open transaction."""
         if self.cluster is None or not self._has_rows:
             return parts
@@ -849,7 +849,7 @@ class TopicSource:
             self.cluster, self.name, self.partitions, parts, frozenset({*fields, COPY_HEADERS})
         )
 
-    def _polled(self, fields: set[str], count: int | None, follows: bool) -> Generator[Columns, None, None]:
+    def _polled(self, fields: set[str], count: int | None, follows: bool) -> Generator[Columns]:
         partitions = [TopicPartition(self.name, number) for number in range(self.partitions)]
         with keep_resent_copies(self._make_consumer(stop_at_end=not follows)) as consumer:
             consumer.assign(partitions)

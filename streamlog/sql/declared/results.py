@@ -62,7 +62,7 @@ def _parsed(text: str, kind: str) -> SqlValue:
         if kind == kinds.DURATION and (seconds := seconds_of(text)) is not None:
             return timedelta(microseconds=int(seconds * 1_000_000))
         return msgspec.convert(standard_uuid(text), _CLASSES[kind])
-    except (msgspec.ValidationError, OverflowError):
+    except msgspec.ValidationError, OverflowError:
         return text
 
 

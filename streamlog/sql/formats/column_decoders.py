@@ -121,7 +121,7 @@ def json_value(data: bytes, is_exact: bool = False) -> SqlValue:
     try:
         number = Decimal if is_exact else float
         return json.loads(data, parse_float=number, parse_constant=lambda name: cast(name, DOUBLE))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return INVALID
 
 

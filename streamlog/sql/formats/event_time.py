@@ -101,7 +101,7 @@ def _milliseconds(value: SqlValue, pattern: str | None) -> int | None:
             # A field such as 20260105 may have been read as a number.
             value = java_parse(str(value), pattern)
         time_ms = to_ms(float(value) if isinstance(value, Decimal) else value)
-    except (ValueError, TypeError, LookupError, OverflowError):
+    except ValueError, TypeError, LookupError, OverflowError:
         return None
     return time_ms if 0 <= time_ms <= LAST_MS else None
 

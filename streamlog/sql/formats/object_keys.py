@@ -31,7 +31,7 @@ def has_objects(keys: Iterable[bytes | None]) -> bool:
 def _fields(key: bytes | None) -> dict[str, msgspec.Raw]:
     try:
         return _decode(key) if key and key[:1] == b"{" else {}
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return {}
 
 

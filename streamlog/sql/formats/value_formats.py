@@ -219,7 +219,7 @@ def _fields_in_python(
         try:
             rows.extend(map(decoder.decode, remaining))
             break
-        except (TypeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except TypeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             failed.append(len(rows))
             rows.append(None)
     for index, fields in zip(failed, _objects(values, failed, is_exact, report), strict=True):

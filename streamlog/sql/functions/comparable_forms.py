@@ -142,7 +142,7 @@ def _time_key(value: SqlValue) -> str | None:
     """Return a time in UTC, as a string. Other values are reported, and come first."""
     try:
         return None if value is None else to_timestamp(value).isoformat(timespec="microseconds")
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         report_nulls(f"{MISREAD}a comparison of declared times", 1, value)
         return "0"
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -169,7 +169,7 @@ def java_format(timestamp: datetime, pattern: str) -> str:
     Raises:
         ValueError: The pattern is invalid.
     """
-    at = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=timezone.utc)
+    at = timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
     return "".join([part.text if isinstance(part, _Literal) else part.format(at) for part in _parts(pattern)])
 
 

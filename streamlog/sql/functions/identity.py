@@ -15,7 +15,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from math import nan
 from operator import ne
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -29,7 +29,6 @@ _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
 _WRITTEN_AS_STRINGS: Final = frozenset({date, time, datetime, Decimal})
 _NUMBERS: Final = frozenset({int, float, Decimal})
 _is_number: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d{1,6})?", re.ASCII).fullmatch
-ColumnT = TypeVar("ColumnT", bound=Column)
 
 
 def kinds_of(column: Iterable[SqlValue]) -> set[type]:
@@ -89,7 +88,7 @@ def comparable(values: list[SqlValue]) -> list[Any]:
     return with_one_nan(values) if int in kinds else values
 
 
-def with_one_nan(column: ColumnT) -> ColumnT | list[SqlValue]:
+def with_one_nan[ColumnT: Column](column: ColumnT) -> ColumnT | list[SqlValue]:
     """Make all NaNs one object, which a dict or set then takes for one key."""
     return [value if value == value else nan for value in column] if any(map(ne, column, column)) else column
 

@@ -49,8 +49,7 @@ def like_pattern(
     first, *middle, last = map("".join, segments)
     if len(middle) == 1 and not last:  # Nothing after the only searched segment can fail.
         return re.compile(f"{first}.*{middle[0]}.*", flags)
-    # A lookahead with a backreference is an atomic group. Python 3.10 has no syntax for those.
-    searches = "".join(f"(?=(?P<s{n}>.*?{segment}))(?P=s{n})" for n, segment in enumerate(middle) if segment)
+    searches = "".join(f"(?>.*?{segment})" for segment in middle if segment)  # atomic, so it never backtracks
     return re.compile(f"{first}{searches}.*{last}", flags)
 
 

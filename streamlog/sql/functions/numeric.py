@@ -135,7 +135,7 @@ def _ieee(function: Implementation, on_error: Implementation = lambda *values: m
         numbers = [float(value) for value in values]
         try:
             return function(*numbers)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return on_error(*numbers)
 
     return call

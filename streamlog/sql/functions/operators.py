@@ -66,7 +66,7 @@ def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlVa
             return compare(*_comparable(left, right))
         except ValueError:
             report_nulls("a comparison with a date or time", 1, left if isinstance(left, str) else right)
-        except (TypeError, OverflowError):
+        except TypeError, OverflowError:
             pass  # Undeclared columns can hold incomparable values.
         return None
 
@@ -83,7 +83,7 @@ def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValu
                     check_date_format(text)
         try:
             return bool(compare(*_comparable(left, right)))
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             has_date = isinstance(left, date) or isinstance(right, date)
         if not has_date and (isinstance(left, _NUMBERS) or isinstance(right, _NUMBERS)):
             return _numbers(left, right, compare, "a comparison")  # type: ignore[no-any-return]
@@ -169,7 +169,7 @@ def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
             return left + sign * right
         if isinstance(left, Months) and isinstance(right, Months):
             return Months(left.count + sign * right.count)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         _reject_invalid_time(left, right)
         return None
     return _numbers(left, right, operator.add if sign > 0 else operator.sub)
@@ -180,7 +180,7 @@ def _apart(left: SqlValue, right: SqlValue) -> timedelta | int | None:
     try:
         first = to_moment(left)
         other = to_moment(right)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         _reject_invalid_time(left, right)
         return None
     if isinstance(first, datetime) or isinstance(other, datetime):

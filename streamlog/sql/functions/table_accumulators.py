@@ -140,7 +140,7 @@ def _terms(values: Sequence[Any]) -> list[Term]:
         while total := fsum(rest):
             terms.append(total)
             rest.append(-total)
-    except (OverflowError, TypeError):
+    except OverflowError, TypeError:
         exact, terms = sum(map(Fraction, values), Fraction()), []
         while exact and isfinite(total := as_double(exact)):
             terms.append(total)

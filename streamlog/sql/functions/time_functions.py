@@ -114,7 +114,7 @@ def timestamp_formatter(
                 return text
             start = time - (time - origin) % width
             end = start + width
-        except (TypeError, OverflowError):  # The time has a zone, or is at the end of the year 9999.
+        except TypeError, OverflowError:  # The time has a zone, or is at the end of the year 9999.
             return format(time)
         if (text := recent.get(start) or format(time)) is not None:
             if len(recent) >= _RECENT_TIMES_MAX:

@@ -326,7 +326,7 @@ def cast(value: SqlValue, to: SqlType) -> SqlValue:
         return value
     try:
         return _CASTS[to.name](value, to)
-    except (ValueError, TypeError, ArithmeticError, AttributeError, KeyError):
+    except ValueError, TypeError, ArithmeticError, AttributeError, KeyError:
         return None
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import datetime, time, timezone
+from datetime import UTC, datetime, time
 from operator import attrgetter
 from types import NoneType
 from typing import Final
@@ -66,7 +66,7 @@ def with_zones(column: Column) -> Column:
         return column
     if _are_all_marked(column):
         return [value and EPOCH + (value - _NAIVE_EPOCH) for value in column]  # much faster than `replace`
-    return [_replaced(value, lambda marked: marked.replace(tzinfo=timezone.utc, fold=0)) for value in column]
+    return [_replaced(value, lambda marked: marked.replace(tzinfo=UTC, fold=0)) for value in column]
 
 
 def without_marks(column: Column) -> Column:

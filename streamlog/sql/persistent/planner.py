@@ -628,7 +628,7 @@ class Planner:
 
         try:
             app = self.application(entry)
-        except (SqlError, UnknownTopicOrPartitionError):
+        except SqlError, UnknownTopicOrPartitionError:
             app = Streams(self._cluster, entry.name)
         reset(app.program, None)
 

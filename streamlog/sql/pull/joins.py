@@ -271,5 +271,5 @@ def _bytes(text: str, is_key: bool) -> bytes | None:
 def _timestamp(value: SqlValue) -> datetime | None:
     try:
         return None if value is None else to_timestamp(value)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None

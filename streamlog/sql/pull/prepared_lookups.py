@@ -118,5 +118,5 @@ class PreparedLookup:
     def _views_of(self, topic: str) -> object:
         try:
             return LogFollower(self._context.cluster, topic).views()
-        except (UnknownTopicOrPartitionError, AuthorizationError):
+        except UnknownTopicOrPartitionError, AuthorizationError:
             return None

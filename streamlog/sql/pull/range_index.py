@@ -105,7 +105,7 @@ def _positions(column: Column, scale: str) -> list[Any]:
                 return (to_timestamp(value) - EPOCH) // SPANS["microsecond"]
             if scale in ("exact", "float") and type(value) in _NUMBERS:
                 return value if scale == "exact" else float(value)
-        except (ValueError, TypeError, OverflowError):
+        except ValueError, TypeError, OverflowError:
             return _UNORDERED
         return value if type(value).__name__ == scale else _UNORDERED
 

@@ -46,7 +46,7 @@ class TopRows:
                 if order.is_descending:
                     return [nulls if key is None else not key < cutoff for key in keys]
                 return [nulls if key is None else not key > cutoff for key in keys]
-            except (TypeError, ArithmeticError):  # The keys have mixed types.
+            except TypeError, ArithmeticError:  # The keys have mixed types.
                 pass
         return [True] * len(keys)
 

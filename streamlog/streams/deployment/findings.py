@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import Enum
+from enum import StrEnum
 from shlex import quote
 from typing import Final
 
@@ -13,7 +13,7 @@ FULL_RESET: Final = "reset"
 ACCEPT: Final = "accept"
 
 
-class Kind(str, Enum):
+class Kind(StrEnum):
     """The kinds of findings."""
 
     ADDED = "store added"

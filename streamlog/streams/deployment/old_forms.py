@@ -165,7 +165,7 @@ class _OldStates:
             return True
         try:
             return bool(self._changes(key, value))
-        except (TypeError, ValueError, LookupError, ArithmeticError):
+        except TypeError, ValueError, LookupError, ArithmeticError:
             return False  # it has the aggregates of an earlier version of the program, and a later record replaces it
 
     def converted(self, entries: Entries) -> Entries:

@@ -19,7 +19,7 @@ from contextvars import ContextVar, copy_context
 from functools import lru_cache, partial
 from opcode import opname
 from types import AsyncGeneratorType, BuiltinFunctionType, CodeType, MethodDescriptorType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import ThreadTask, new_lock, thread_pool
@@ -31,8 +31,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
     from queue import SimpleQueue
 
-F = TypeVar("F")
-Outcome: TypeAlias = tuple[Value, BaseException | None]
+type Outcome = tuple[Value, BaseException | None]
 """The result of a call and the exception that it raised. One of them is None."""
 
 CHECK_SECONDS: Final = 0.25
@@ -100,7 +99,7 @@ def resolving(function: Callable[..., Value]) -> Callable[..., Value]:
     return call
 
 
-def blocking(function: F) -> F:
+def blocking[F](function: F) -> F:
     """Return a synchronous version of an async function with the same name, or any other object unchanged.
 
     A plain decorator around an async function counts as async if it uses `functools.wraps`.
@@ -311,7 +310,7 @@ async def _awaited(call: Callable[[], Any]) -> Outcome:
         while needs_await(cast(type, type(result))):
             is_generator = type(result) is AsyncGeneratorType  # it may still change what it has yielded
             result = [copied(item) async for item in result] if is_generator else await result
-    except (CancelledError, GeneratorExit):
+    except CancelledError, GeneratorExit:
         raise
     except BaseException as error:
         return None, error

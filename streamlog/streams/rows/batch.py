@@ -23,7 +23,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from streamlog._native import speedups
 from streamlog.streams.rows.typedefs import Value
@@ -32,8 +32,7 @@ if TYPE_CHECKING:
     from streamlog.record import Headers
     from streamlog.streams.rows.records import ChangelogRecords
 
-T = TypeVar("T")
-Later: TypeAlias = T | Callable[[], T]
+type Later[T] = T | Callable[[], T]
 
 
 _types_in = getattr(speedups, "types_in", None)
@@ -232,7 +231,7 @@ def joined(parts: Sequence[RowBatch]) -> RowBatch:
     )
 
 
-def _concatenated(columns: Iterable[Iterable[T]]) -> list[T]:
+def _concatenated[T](columns: Iterable[Iterable[T]]) -> list[T]:
     whole: list[T] = []
     for column in columns:
         whole += column

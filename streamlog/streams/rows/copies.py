@@ -11,7 +11,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from enum import Enum
 from types import MemberDescriptorType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -23,14 +23,13 @@ from streamlog.streams.rows.typedefs import Value
 from streamlog.values.branches import Branch
 from streamlog.values.foreign_types import is_pydantic
 
-F = TypeVar("F")
 Copier = Callable[[Value], Value]
 
 _CLASSES_MAX: Final = 1_024
 _MARK: Final = "__streamlog_read_only__"
 
 
-def read_only(function: F) -> F:
+def read_only[F](function: F) -> F:
     """Mark one of the library's functions as never changing its arguments, so that it needs no copies."""
     setattr(function, _MARK, True)
     return function

@@ -20,7 +20,7 @@ from copy import copy
 from decimal import localcontext
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
@@ -31,7 +31,7 @@ from streamlog.streams.rows.typedefs import ComputeColumn, Value
 from streamlog.values.dataclass_unions import implied_tag
 from streamlog.values.numbers import EXACT
 
-Function: TypeAlias = Callable[[Value], Value]
+type Function = Callable[[Value], Value]
 
 _BINARY: Final = {
     "add": "+", "sub": "-", "mul": "*", "truediv": "/", "floordiv": "//", "mod": "%", "pow": "**",
@@ -234,7 +234,7 @@ def _renumbered(template: str, fields: int, constants: int) -> str:
 col: Final = Expression("{r}", (), (), "col")
 """The record's value in an expression. `col.price` is one of its fields, and `col` is the whole value."""
 
-Selector: TypeAlias = Function | Expression
+type Selector = Function | Expression
 """A function of the value, or an expression."""
 
 

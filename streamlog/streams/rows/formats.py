@@ -295,7 +295,7 @@ class _Json(Format):
             return super().decode(column)
         try:
             found = self._decode_array(b"[" + joined + b"]")
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             return super().decode(column)  # raises for the value at fault
         if len(found) != 2 * len(column) - 1 or found[1::2].count(self._nonce) != len(column) - 1:
             return super().decode(column)
@@ -342,7 +342,7 @@ class ComputedKeys(Format):
                     return value
         try:
             return self.base.decode_one(data)
-        except (msgspec.DecodeError, DeserializationError):
+        except msgspec.DecodeError, DeserializationError:
             if self.base.is_typed:
                 raise
             return data.decode()
@@ -387,13 +387,13 @@ def key_converter(read: Format, encode: Callable[[Value], bytes | None]) -> Call
     def convert(key: bytes) -> bytes | None:
         try:
             value = read.decode_one(key)
-        except (UnicodeDecodeError, DeserializationError):
+        except UnicodeDecodeError, DeserializationError:
             if read.is_binary or read.is_typed:
                 raise
             return encode(key)  # a step has computed bytes
         try:
             return encode(value)
-        except (SerializationError, TypeError):
+        except SerializationError, TypeError:
             if not isinstance(value, (str, bytes)):
                 raise
             other = value_of(written_key(value))

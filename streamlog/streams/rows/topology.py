@@ -20,7 +20,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 import msgspec
@@ -59,13 +59,12 @@ HAVING: Final = "having"
 CLOCK: Final = "processing_time"
 """The kind of node that replaces timestamps with wall-clock times."""
 
-T = TypeVar("T")
 
-Operate: TypeAlias = Callable[..., Any]
+type Operate = Callable[..., Any]
 """An open step. It takes each parent's output for the batch, or None, and returns its own output."""
 
 
-def handed_on(rows: T) -> T:
+def handed_on[T](rows: T) -> T:
     """Return the rows unchanged."""
     return rows
 
@@ -486,7 +485,7 @@ class Topology:
         return list(members.values())
 
 
-def reached(starts: Iterable[T], following: Callable[[T], Iterable[T]]) -> set[T]:
+def reached[T](starts: Iterable[T], following: Callable[[T], Iterable[T]]) -> set[T]:
     """Return some vertices of a graph, and all that `following` leads to from them."""
     seen: set[T] = set()
     left = list(starts)

@@ -7,25 +7,25 @@ overloaded function, mypy selects the first overload for an alias of `Any`, and 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from streamlog.record import Record
 
-Value: TypeAlias = Any
+type Value = Any
 """A user's value: a decoded record key or value, a row of a table, or the result of a user's function."""
 
-AggregateState: TypeAlias = Any
+type AggregateState = Any
 """The value that an aggregate stores for one key. Each aggregate chooses its own type."""
 
-Partial: TypeAlias = AggregateState
+type Partial = AggregateState
 """The part of an aggregate's state that comes from some values of one key, before it is joined to the rest."""
 
-Key: TypeAlias = Hashable
+type Key = Hashable
 """The key of a group in memory, such as a serialized record key, a number or a tuple of values."""
 
-ComputeColumn: TypeAlias = Callable[[list[Value]], list[Value]]
+type ComputeColumn = Callable[[list[Value]], list[Value]]
 """A function that takes a column of values and returns one result for each."""
 
-OnError: TypeAlias = "str | Callable[[Record, Exception], object]"
+type OnError = str | Callable[[Record, Exception], object]
 """An error policy: `"raise"`, `"skip"`, or a function that takes the failed record and the exception."""

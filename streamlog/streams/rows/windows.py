@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from copy import copy
 from datetime import tzinfo
 from operator import sub
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog._native import speedups
 from streamlog.config.durations import Duration, duration_ms, format_duration, parse_duration
@@ -30,7 +30,7 @@ from streamlog.values.calendars import DAY_MS, Calendar
 from streamlog.values.zones import zone_of
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 _SIZES: Final = {"DAY": "1d", "WEEK": "1w", "MONTH": "1mo"}
 
@@ -168,7 +168,7 @@ class FinalWindows(TimeWindows):
 ALL: Final = slice(None)
 
 
-Share: TypeAlias = "tuple[int, int, list[Any]]"
+type Share = tuple[int, int, list[Any]]
 """A window's start, the highest timestamp among its rows, and its part of each column."""
 
 _share_out = getattr(speedups, "share_out", None)

@@ -13,8 +13,7 @@ from streamlog.streams.running.run_state import RunState
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Callable, Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.hooks import Hooks

@@ -83,7 +83,7 @@ class _KeyTypes:
         for decode in self._decoders if key != NULL_KEY else ():
             try:
                 return decode(key)
-            except (msgspec.DecodeError, UnicodeError):
+            except msgspec.DecodeError, UnicodeError:
                 continue
         return self._format.decode_one(key)
 

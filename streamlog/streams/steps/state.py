@@ -318,7 +318,7 @@ class State(SuggestsNames):
 MutableMapping.register(State)
 
 
-def apply_calls(
+def apply_calls[T](
     state: State | None,
     calls: Iterable[Call],
     call: Callable[[int, Value], list[T]],

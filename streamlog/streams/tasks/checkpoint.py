@@ -329,7 +329,7 @@ class Checkpoints:
             except ClusterLockedError as error:
                 if number == PROCESSES_MAX - 1:
                     self._give_up(error)
-            except (ConfigError, UnsupportedOperationError):
+            except ConfigError, UnsupportedOperationError:
                 if self._program.options.state_dir is not None:
                     raise
                 self._is_off = True  # the cluster has no local directory

@@ -51,7 +51,7 @@ class LargeValues:
         if self._fragment_bytes is None and longest > FRAGMENT_BYTES_MIN:
             self._fragment_bytes = max(FRAGMENT_BYTES_MIN, min(FRAGMENT_BYTES_MAX, message_bytes_max() // 2))
         size = self._fragment_bytes or FRAGMENT_BYTES_MIN
-        if longest <= size and (not self.live or self.live.keys().isdisjoint(change.keys)):
+        if longest <= size and (not self.live or self.live.keys().isdisjoint(change.keys)):  # type: ignore[arg-type]
             return change
         keys: Bytes = []
         values: Bytes = []

@@ -108,7 +108,7 @@ def decode_progress(metadata: str, uses_record_time: bool) -> TimeProgress:
     text = metadata.partition(";")[0]
     try:
         return _decode(zlib.decompress(a2b_base64(text[1:])) if text.startswith("z") else text)
-    except (ValueError, zlib.error, msgspec.DecodeError):
+    except ValueError, zlib.error, msgspec.DecodeError:
         return TimeProgress()
 
 

@@ -6,7 +6,7 @@ faults are active, consumers also reject jobs, outlast their locks and close wit
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.queues.share_group import schedule_untraced
@@ -95,9 +95,7 @@ class JobQueue:
     def _schedule_job(self, job: bytes, delay_ms: int) -> None:
         due_ms = self._simulation.clock.wall_ms() + delay_ms
         self._schedule.on_scheduling(job, due_ms)
-        schedule_untraced(
-            self._group, JOBS, job, job, at=datetime.fromtimestamp(due_ms / 1_000, timezone.utc)
-        )
+        schedule_untraced(self._group, JOBS, job, job, at=datetime.fromtimestamp(due_ms / 1_000, UTC))
         self._schedule.on_scheduled(job)
         self._counts["scheduled jobs"] += 1
 

@@ -160,7 +160,7 @@ class Pipeline:
         except (CommitFailedError, TransactionAbortableError) as error:
             self._counts["timed out transactions"] += "longer than" in str(error)
             outcome, can_continue = "aborted", True
-        except (ProducerFencedError, InvalidProducerEpochError):
+        except ProducerFencedError, InvalidProducerEpochError:
             # The commit may have succeeded, and its response been lost, before the producer was fenced.
             outcome, can_continue = "fenced", False
         except StreamlogError as error:

@@ -134,7 +134,7 @@ def as_text(value: Any) -> str:
     if isinstance(value, (dict, list, tuple)):
         try:
             return _encode(with_finite_numbers(value)).decode()
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return f"<{type(value).__name__} that cannot be shown as JSON>"
     if isinstance(value, int):
         return str(Decimal(value))  # str() rejects integers with thousands of digits

@@ -180,7 +180,7 @@ class PartitionsProbe(Probe[ClusterSample]):
         if now_ms - read_ms > OPTIONS_MS:
             try:
                 least = int(self.cluster.topic(topic.name).config["min.insync.replicas"])
-            except (StreamlogError, KeyError):
+            except StreamlogError, KeyError:
                 return None
             self._isr_min[topic.name] = now_ms, least
         led = [partition for partition in topic.partitions if partition.leader is not None]

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import wraps
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -26,7 +26,6 @@ PAGE_ROWS: Final = 50
 PERIODS: Final = {"5m": ("5 min", 300_000), "15m": ("15 min", 900_000), "1h": ("1 h", 3_600_000)}
 INTEGER_MAX: Final = 2**63 - 1
 
-T = TypeVar("T")
 View = Callable[..., Any]
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 
@@ -141,7 +140,7 @@ class Paging(msgspec.Struct, frozen=True):
     total: int
 
 
-def paged(rows: Sequence[T], size: int = PAGE_ROWS) -> tuple[Sequence[T], Paging]:
+def paged[T](rows: Sequence[T], size: int = PAGE_ROWS) -> tuple[Sequence[T], Paging]:
     """Return the rows of the page that the URL selects."""
     pages = max(1, -(-len(rows) // size))
     page = min(integer("page", 1) or 1, pages)
@@ -149,7 +148,7 @@ def paged(rows: Sequence[T], size: int = PAGE_ROWS) -> tuple[Sequence[T], Paging
     return rows[first : first + size], Paging(page, pages, first + 1, min(len(rows), first + size), len(rows))
 
 
-def sorted_by(rows: list[T], keys: Mapping[str, Callable[[T], float | None]]) -> list[T]:
+def sorted_by[T](rows: list[T], keys: Mapping[str, Callable[[T], float | None]]) -> list[T]:
     """Sort rows by the column that the URL selects, largest first. Otherwise keep their order by name."""
     key = keys.get(choice("sort", ["name", *keys]))
     if key is None:

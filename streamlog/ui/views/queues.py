@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
@@ -37,7 +37,6 @@ from streamlog.ui.views.records import record_parts
 
 JOBS_SHOWN: Final = 50
 
-T = TypeVar("T")
 
 blueprint = Blueprint("queues", __name__)
 
@@ -61,7 +60,7 @@ def _find(name: str) -> QueueReport:
     raise NotFound(probe.problem or f"There is no queue {name[:250]!r}.")
 
 
-def _page_of(jobs: Iterable[T], parameter: str, pages: dict[str, tuple[int, bool]]) -> list[T]:
+def _page_of[T](jobs: Iterable[T], parameter: str, pages: dict[str, tuple[int, bool]]) -> list[T]:
     """Return the page of a list that the URL selects, or the last one. Add its number, and whether more follow."""
     wanted, remaining = integer(parameter, 1) or 1, iter(jobs)
     number, shown = 1, list(islice(remaining, JOBS_SHOWN))

@@ -93,7 +93,7 @@ class TlsSocket(ssl.SSLSocket):
             self.is_ready = False
             try:
                 self.unwrap()
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # the client's reply is not required
         super().close()
 

@@ -171,7 +171,7 @@ class Connection:
             return self.watch()
         try:
             data = self._socket.recv(size_bytes)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             return self._on_disconnect(f"socket error: {error}")
@@ -293,7 +293,7 @@ class Connection:
                     sent = self._socket.send(sending[0])
                 else:
                     sent = self._send_buffers([sending[i] for i in range(min(len(sending), BUFFERS_MAX))])
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError as error:
                 return self.close(f"socket error: {error}")

@@ -49,7 +49,7 @@ class Endpoint:
             bind_listener(self._socket, (host, port))
             self._socket.listen(BACKLOG)
             self._socket.setblocking(False)
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             self._socket.close()
             raise
         self.port: int = self._socket.getsockname()[1]
@@ -129,7 +129,7 @@ class Endpoint:
         for _ in range(ACCEPTS_PER_ROUND_MAX):
             try:
                 sock, address = self._socket.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # The process is out of file descriptors. Pending connections are accepted on a later attempt.

@@ -36,8 +36,7 @@ from streamlog.wire.server.throttling import Throttle
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from concurrent.futures import Executor
-
-    from typing_extensions import Self
+    from typing import Self
 
     from streamlog.broker.broker import Broker
     from streamlog.cluster.cluster import BrokerCluster

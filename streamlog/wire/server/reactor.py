@@ -101,7 +101,7 @@ class Reactor:
         """Stop watching a socket. Call this before closing it."""
         try:
             self._selector.unregister(sock)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             pass
 
     def later(self, delay_ms: int, call: Callable[[], None]) -> Timer:

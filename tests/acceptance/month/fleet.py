@@ -62,7 +62,7 @@ class Child:
         assert self._connection.poll(SECONDS_MAX), self.describe("does not respond")
         try:
             return self._connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise AssertionError(self.describe("has exited")) from None
 
     def call(self, function, *arguments):

@@ -549,7 +549,7 @@ SEED = 20_261
 
 
 def sweep(ledger: Ledger, count: int, kind: type[BaseException]) -> None:
-    ledger.call(Add("first"))  # the first call has one more interrupt point on Python 3.10
+    ledger.call(Add("first"))
     total = count_places(lambda: ledger.call(Add("measured")))
     assert total > 30
     print(f"seed {SEED}, {total} places")

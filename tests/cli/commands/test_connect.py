@@ -8,7 +8,6 @@ import os
 import re
 import signal
 import sqlite3
-import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -118,12 +117,9 @@ def test_run_executes_a_config_file(cli: Any, folder: Path, monkeypatch: pytest.
     monkeypatch.setattr("streamlog.cli.commands.connect.RETRY_TIMEOUT_MS", 100)
     failed = cli("connect", "run", "steps.json", "--debug")
     assert failed.code == 1 and "${env:REPORT}" in failed.err and "no/such" not in failed.err.splitlines()[-1]
-    if sys.version_info >= (3, 11):
-        Path("steps.toml").write_text(
-            "[again]\nfrom = 'topic:run'\nto = './again.jsonl'\nmax_poll_records = 1\n"
-        )
-        cli("connect", "run", "steps.toml")
-        assert Path("again.jsonl").read_text() == '"one"\n"two"\n"thr"\n'
+    Path("steps.toml").write_text("[again]\nfrom = 'topic:run'\nto = './again.jsonl'\nmax_poll_records = 1\n")
+    cli("connect", "run", "steps.toml")
+    assert Path("again.jsonl").read_text() == '"one"\n"two"\n"thr"\n'
     Path("steps.json").write_text('{"logs": {"from": "logs", "to": "t", "first_lines": "x"}}')
     cli("connect", "run", "steps.json").failed(2, "no option 'first_lines'; did you mean 'first_line'?")
     Path("steps.json").write_text('{"logs": {"from": "logs"}}')

@@ -6,7 +6,7 @@ import gzip
 import json
 import sqlite3
 from contextlib import closing
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from pathlib import Path
 
@@ -79,7 +79,7 @@ def test_parquet_keeps_its_types(cli, load):
         "day": date(2024, 3, 1),
         "opens": time(9, 30),
         "local": datetime(2024, 3, 1, 12),
-        "at": datetime(2024, 3, 1, 12, tzinfo=timezone.utc),
+        "at": datetime(2024, 3, 1, 12, tzinfo=UTC),
         "logo": b"\0\xff",
         "ok": True,
         "zip": "007",

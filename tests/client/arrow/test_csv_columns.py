@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -63,7 +63,7 @@ def export(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
         (
             [("2024-01-02 01:00+01", "timestamptz")],
             "timestamp[us, tz=UTC]",
-            [datetime(2024, 1, 2, tzinfo=timezone.utc)],
+            [datetime(2024, 1, 2, tzinfo=UTC)],
         ),
         ([("2:30 PM", "time")], "time64[us]", [time(14, 30)]),
     ],

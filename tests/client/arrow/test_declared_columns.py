@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import asdict, dataclass, field
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID
 
@@ -42,7 +42,7 @@ def test_columns_have_the_declared_types(cluster) -> None:
     cluster.declare_topic("t", key=int, value=Old, partitions=2).write(Old(1), key=1, partition=0)
     topic = cluster.declare_topic("t", key=int, value=Order)
     noon, total = datetime(2026, 3, 1, 12), Decimal("12345678901234567890.123456789")
-    order = asdict(Order(2, total, noon, noon.replace(tzinfo=timezone.utc), [Decimal("1.25")]))
+    order = asdict(Order(2, total, noon, noon.replace(tzinfo=UTC), [Decimal("1.25")]))
     topic.write(Order(**order), key=2, partition=1)
     for table in (topic.to_arrow(), topic.arrow_batches().read_all()):
         old, new = table.sort_by("key").select(list(order)).to_pylist()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import nullcontext
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -46,7 +46,7 @@ def test_the_fields_of_the_values_are_columns(cluster: Cluster, single: Topic) -
     table = single.to_arrow()
     assert table.column_names == [*RECORDS, "item", "price", "day", "to", "tags", "sent"]
     first, second = table.to_pylist()
-    timestamp = datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc)
+    timestamp = datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)
     assert [first[name] for name in RECORDS[:4]] == [0, 0, timestamp, b"ann"]
     assert first["headers"] == [{"key": "trace", "value": b"1"}, {"key": "trace", "value": None}]
     assert [first[name] for name in table.column_names[5:]] == [

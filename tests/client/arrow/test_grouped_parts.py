@@ -1,7 +1,7 @@
 """Small parts are parsed together, with the same result as when each is parsed by itself."""
 
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import pytest
@@ -45,7 +45,7 @@ def test_grouping_does_not_change_the_result(monkeypatch, irregular):
         orders = cluster.declare_topic("orders", key=int, value=Order, partitions=6)
         with cluster.producer() as producer:
             for number in range(40):
-                at = datetime(2026, 5, 1, minute=number, tzinfo=timezone.utc)
+                at = datetime(2026, 5, 1, minute=number, tzinfo=UTC)
                 order = Order(Decimal(number) / 4, at, ["a"] * (number % 3))
                 producer.send(orders, order, key=number, partition=number % 5)
             for _ in range(2):

@@ -1,12 +1,8 @@
 """The exception that ends a run names the records that were being handled."""
 
-import sys
-
 import pytest
 
 from tests.client.groups.runners import fail, opened, run, send
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason="exception notes require Python 3.11")
 
 
 @pytest.mark.parametrize("way", ["run", "process", "aio run", "aio process", "queue", "batches"])

@@ -2,7 +2,7 @@
 
 import logging
 import re
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
@@ -104,7 +104,7 @@ def test_backoff_of_a_job_continues_after_a_restart(tmp_path, caplog):
     assert delays_in(caplog) == [0.001, 0.002, 0.004]
 
 
-NOW = datetime(2031, 11, 6, 8, 49, tzinfo=timezone.utc)
+NOW = datetime(2031, 11, 6, 8, 49, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("reader", ["share_group", "consumer_group"])

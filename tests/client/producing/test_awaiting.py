@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import sys
 import threading
 from collections.abc import Iterable
 from pathlib import Path
@@ -132,7 +131,6 @@ async def wait_for_all(futures: Iterable[Any]) -> list[streamlog.RecordMetadata]
     return [future.result() for future in done]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="3.10 makes Tasks of what it is given, and comes back")
 def test_asyncio_wait_rejects_send_futures_but_accepts_tasks() -> None:
     with streamlog.open(":memory:") as cluster:
         cluster.create_topic("orders")

@@ -157,7 +157,7 @@ def test_threads_share_a_producer(cluster):
 
 
 class Finalized:
-    """Garbage that sends when it is collected, which up to Python 3.11 can happen inside the C extension."""
+    """Garbage that sends when it is collected."""
 
     sent: list[Any] = []
 

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -51,7 +51,7 @@ ALL = ["tasks-0@0", "tasks-0@1", "tasks-1@1", "reminder", "tasks-1@0"]
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("kind", ["owner", "guest"])
 def test_each_state_is_listed_with_its_facts(kind, brokers, tmp_path):
-    before = datetime.now(timezone.utc) - timedelta(milliseconds=1)
+    before = datetime.now(UTC) - timedelta(milliseconds=1)
     with cluster_of_kind(kind, tmp_path, brokers=brokers) as cluster:
         jobs = fill(cluster)
         until(lambda: names(jobs) == ALL)
@@ -60,7 +60,7 @@ def test_each_state_is_listed_with_its_facts(kind, brokers, tmp_path):
             [running] = jobs.jobs("running")
             [waiting] = jobs.jobs("waiting")
             retrying, scheduled = jobs.jobs("delayed")
-    after = datetime.now(timezone.utc)
+    after = datetime.now(UTC)
     assert (running.name, running.key, running.value, running.attempts) == ("tasks-0@0", 3, "first", 1)
     assert (running.pid, running.headers, running.due) == (os.getpid(), (("from", b"web"),), None)
     assert before <= running.started <= after

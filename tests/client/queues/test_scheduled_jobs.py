@@ -1,7 +1,7 @@
 """Scheduled jobs with IDs, and periodic jobs."""
 
 import asyncio
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -148,7 +148,7 @@ def test_nightly_job_runs_once_when_daylight_saving_time_changes(jobs, clock, da
 def test_occurrence_is_not_repeated_in_the_repeated_hour():
     second_time = datetime(2031, 10, 26, 2, 10, tzinfo=BERLIN, fold=1)
     due_us = Recurrence("30 2 * * *", "Europe/Berlin").next_us(microseconds_of(second_time), 0)
-    assert due_us == microseconds_of(datetime(2031, 10, 27, 1, 30, tzinfo=timezone.utc))
+    assert due_us == microseconds_of(datetime(2031, 10, 27, 1, 30, tzinfo=UTC))
 
 
 @pytest.mark.parametrize("change", ["cancel", "replace"])

@@ -1,7 +1,7 @@
 """Scheduled jobs in one process."""
 
 import shutil
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -75,7 +75,7 @@ def test_invalid_jobs_and_an_idle_mover_create_no_topic(cluster, schedule):
     for delay in (None, True, float("nan"), float("inf"), "soon"):
         with pytest.raises(errors.ConfigError):
             schedule.add("jobs", delay=delay)
-    for when in ({"at": 5}, {"at": datetime.now(timezone.utc), "delay": 0}):
+    for when in ({"at": 5}, {"at": datetime.now(UTC), "delay": 0}):
         with pytest.raises(errors.ConfigError):
             schedule.add("jobs", **when)
     for topic, partition in (("missing", None), ("jobs", 2)):

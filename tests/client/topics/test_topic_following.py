@@ -4,7 +4,7 @@ import asyncio
 import gc
 import random
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 from unittest import mock
 
@@ -158,7 +158,7 @@ def test_until_does_not_report_records_that_were_deleted_earlier(kind, tmp_path)
 
 
 def test_until_takes_what_since_takes(cluster):
-    topic, now = declare(cluster), datetime.now(timezone.utc)
+    topic, now = declare(cluster), datetime.now(UTC)
     for hours in 3, 2, 0:
         topic.write(hours, key="a", timestamp=now - timedelta(hours=hours))
     for time in "1h", timedelta(hours=1), now, next(topic.read(last=1)).timestamp:

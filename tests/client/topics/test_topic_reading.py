@@ -1,7 +1,7 @@
 """`Topic.read` with a key, a time, a count and an error policy."""
 
 import asyncio
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 import pytest
@@ -29,25 +29,21 @@ def test_filters_combine(kind, tmp_path):
         assert values(topic.read(last=9, key="b", since=3)) == [7]
         assert values(topic.read(last=0)) == values(topic.read(key="c", last=1)) == []
         topic.write(100)
-        for since in ("1h", timedelta(hours=1), datetime(2000, 1, 1, tzinfo=timezone.utc)):
+        for since in ("1h", timedelta(hours=1), datetime(2000, 1, 1, tzinfo=UTC)):
             assert values(topic.read(since=since)) == [100]
 
 
 @pytest.mark.parametrize("argument", ["since", "until"])
 @pytest.mark.parametrize("options", [{}, {"last": 1}, {"key": "b"}], ids=str)
 def test_time_in_seconds_is_rejected(cluster, argument, options):
-    topic, now = cluster.declare_topic("t", key=str, value=int, partitions=2), datetime.now(timezone.utc)
+    topic, now = cluster.declare_topic("t", key=str, value=int, partitions=2), datetime.now(UTC)
     seconds = int(now.timestamp()) - 3600
     assert values(topic.read(**{argument: seconds}, **options)) == []
     topic.write(1, key="a", timestamp=now - timedelta(days=1))
     with pytest.raises(ConfigError, match=f"{argument}=.*multiply seconds by 1000"):
         topic.read(**{argument: seconds}, **options)
     assert values(topic.read(**{argument: seconds * 1000})) == [1] * (argument == "until")
-    assert (
-        values(topic.read(since=0))
-        == values(topic.read(since=datetime.fromtimestamp(5, timezone.utc)))
-        == [1]
-    )
+    assert values(topic.read(since=0)) == values(topic.read(since=datetime.fromtimestamp(5, UTC))) == [1]
     topic.write(2, key="a", timestamp=5)  # the topic does have such times
     assert values(topic.read(**{argument: seconds})) == [1 if argument == "since" else 2]
 

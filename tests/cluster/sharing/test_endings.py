@@ -28,8 +28,6 @@ def with_own_opening():
 
 def in_thread_that_outlives_the_target():
     def send():
-        if sys.version_info < (3, 12):  # later versions may run the worker's hooks after its threads
-            threading.main_thread().join()
         inherited.send("t", b"thread")
     threading.Thread(target=send).start()
 

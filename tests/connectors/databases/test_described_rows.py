@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID
 
@@ -108,7 +108,7 @@ def test_windowed_numbers_have_their_start_and_end(cluster, url: str) -> None:
         export(cluster, url, "t")
         [(key, value, *window)] = run(url, 'SELECT "key", value, window_start, window_end FROM t')
         assert (key, value) == ("large@120000", number)
-    times = [time.replace(tzinfo=time.tzinfo or timezone.utc) for time in map(timestamp, window)]
+    times = [time.replace(tzinfo=time.tzinfo or UTC) for time in map(timestamp, window)]
     assert [time.timestamp() for time in times] == [120, 180]
 
 

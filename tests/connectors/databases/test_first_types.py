@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -29,7 +29,7 @@ VALUES = (
 EXPECTED = (
     2,
     Decimal("9.50"),
-    datetime(2026, 1, 5, 10, tzinfo=timezone.utc),
+    datetime(2026, 1, 5, 10, tzinfo=UTC),
     date(2026, 1, 5),
     b"\0\xff",
     "007",
@@ -54,7 +54,7 @@ def test_table_has_the_types_of_the_source(cluster, url, first, headers, expecte
         table = sa.Table("t", sa.MetaData(), autoload_with=connection)
         _, row = connection.execute(table.select().order_by("_offset"))
     engine.dispose()
-    values = [v.replace(tzinfo=v.tzinfo or timezone.utc) if isinstance(v, datetime) else v for v in row[:7]]
+    values = [v.replace(tzinfo=v.tzinfo or UTC) if isinstance(v, datetime) else v for v in row[:7]]
     assert tuple(values) == expected
     assert getattr(table.columns["price"].type, "scale", None) == (2 if expected is EXPECTED else None)
 

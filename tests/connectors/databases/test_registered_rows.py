@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import UUID
 
@@ -111,7 +111,7 @@ def test_json_schema_keeps_digits_and_truncates_times(cluster, url: str) -> None
     export(cluster, url, "t", errors_deadletterqueue_topic_name="letters")
     [(number, at)] = run(url, "SELECT n, at FROM t")
     assert Decimal(number) == Decimal("0.12345678901234567891")
-    at = at.astimezone(timezone.utc) if isinstance(at, datetime) and at.tzinfo else at
+    at = at.astimezone(UTC) if isinstance(at, datetime) and at.tzinfo else at
     assert str(at).startswith("2025-12-31 23:59:59.999999")
 
 

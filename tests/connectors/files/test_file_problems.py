@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 from contextlib import nullcontext
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import values
 from tests.support import waiting
 
-FEBRUARY = datetime(2026, 2, 1, tzinfo=timezone.utc).timestamp()
+FEBRUARY = datetime(2026, 2, 1, tzinfo=UTC).timestamp()
 
 
 @pytest.fixture(autouse=True)

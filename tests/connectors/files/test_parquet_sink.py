@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -318,7 +318,7 @@ def test_csv_types_are_applied(export) -> None:
         ),
         csv_row(types, id="008", price="N/A"),
     )
-    at = datetime(2024, 3, 1, 9, tzinfo=timezone.utc)
+    at = datetime(2024, 3, 1, 9, tzinfo=UTC)
     assert rows(path) == [
         {"id": "007", "price": 1234.5, "day": date(2024, 3, 1), "at": at, "paid": False},
         {"id": "008", **dict.fromkeys(types)},

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import date, timezone
+from datetime import UTC, date
 from decimal import Decimal
 
 import pytest
@@ -19,7 +19,7 @@ parquet = pytest.importorskip("pyarrow.parquet")
 
 
 @pytest.mark.parametrize(
-    ("format", "key", "at"), [("int64", 42, NOON), (date, NOON.date(), NOON.replace(tzinfo=timezone.utc))]
+    ("format", "key", "at"), [("int64", 42, NOON), (date, NOON.date(), NOON.replace(tzinfo=UTC))]
 )
 def test_parquet_has_the_declared_types(cluster, tmp_path, format, key, at) -> None:
     topic = cluster.declare_topic("t", key=format, value=Paid, partitions=2)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import confluent_kafka
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
@@ -25,10 +25,8 @@ TIMEOUT_S = 30
 FENCED_HERE = {-144: 90}
 """A mapping from librdkafka's own code for a fenced producer to Kafka's PRODUCER_FENCED."""
 
-CallT = TypeVar("CallT", bound=Callable[..., Any])
 
-
-def telling(call: CallT) -> CallT:
+def telling[CallT: Callable[..., Any]](call: CallT) -> CallT:
     """Wrap a call to convert the library's errors to ClientError."""
 
     @functools.wraps(call)

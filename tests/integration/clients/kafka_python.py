@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import kafka
 from kafka import TopicPartition
@@ -17,10 +17,8 @@ from tests.integration.clients.client import ClientError, Message, NotInClientEr
 TIMEOUT_S = 30
 JOINING_MS = 2_000
 
-CallT = TypeVar("CallT", bound=Callable[..., Any])
 
-
-def telling(call: CallT) -> CallT:
+def telling[CallT: Callable[..., Any]](call: CallT) -> CallT:
     """Wrap a call to convert the library's errors to ClientError."""
 
     @functools.wraps(call)

@@ -5,7 +5,7 @@ Such a program works although its class would read something else, or nothing. A
 
 import json
 from dataclasses import make_dataclass
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ READABLE = {
     "text_for_enum": (Status, "paid"),
     "uuid_for_text": (str, CUSTOMER_IDS[1]),
     "decimal_for_text": (str, Decimal("9.50")),
-    "datetime_for_text": (str, datetime(2026, 1, 5, 9, tzinfo=timezone.utc)),
+    "datetime_for_text": (str, datetime(2026, 1, 5, 9, tzinfo=UTC)),
     "enum_for_text": (str, Status.PAID),
     "tuple_for_list": (list[int], (1, 2)),
     "dict_for_class": (Line, {"product": "tea", "price": "9.50"}),

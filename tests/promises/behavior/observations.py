@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any
@@ -28,7 +28,7 @@ def describe(value: Any) -> str:
     if isinstance(value, Enum):
         return describe(value.value)
     if isinstance(value, datetime) and value.tzinfo is not None:
-        return describe(value.astimezone(timezone.utc).replace(tzinfo=None))
+        return describe(value.astimezone(UTC).replace(tzinfo=None))
     if isinstance(value, (Decimal, UUID, date, time, timedelta)):
         return str(msgspec.to_builtins(value))
     if isinstance(value, dict):

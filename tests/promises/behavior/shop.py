@@ -1,7 +1,7 @@
 """The classes, topics and sample data of a small shop."""
 
 from dataclasses import dataclass, field
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Generic, Literal, TypeVar
@@ -119,9 +119,7 @@ def orders_of(round_number: int) -> list[Order]:
 
 
 def payment(order_id: int) -> Payment:
-    return Payment(
-        order_id, TOTALS[order_id % 3], datetime(2026, 1, 5, 9, order_id, tzinfo=timezone.utc), 0.25
-    )
+    return Payment(order_id, TOTALS[order_id % 3], datetime(2026, 1, 5, 9, order_id, tzinfo=UTC), 0.25)
 
 
 def customer(number: int) -> Customer:

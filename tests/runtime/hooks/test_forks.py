@@ -184,13 +184,6 @@ server.close()
     subprocess.run([sys.executable, "-W", "ignore", "-c", program, tmp_path], check=True, timeout=60)
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python itself aborts without PyOS_BeforeFork")
-def test_fork_that_runs_only_the_hooks_of_the_child(tmp_path):
-    fork = "lambda: ctypes.PyDLL(None).fork() or (ctypes.pythonapi.PyOS_AfterFork_Child(), 0)[1]"
-    program = PROGRAM.replace("ctypes.PyDLL(None).fork", fork)
-    subprocess.run([sys.executable, "-c", program, tmp_path, "shared"], check=True, timeout=240)
-
-
 RESULTS = """
 import multiprocessing, sys, pytest, streamlog
 def fill():

@@ -17,7 +17,6 @@ REQUIRED = {
     "zstandard",
     "msgspec",
     "google_crc32c",
-    "typing_extensions",
     "regex",
     "cronsim",
 }
@@ -84,7 +83,7 @@ def test_hook_excludes_every_optional_package_that_the_bundled_modules_import(ho
                 if isinstance(node, (ast.Import, ast.ImportFrom)):
                     imported.add((getattr(node, "module", None) or node.names[0].name).partition(".")[0])
     excluded = {name.partition(".")[0] for name in hook["excludedimports"]}
-    assert imported - sys.stdlib_module_names - REQUIRED - {"_typeshed"} == excluded
+    assert imported - sys.stdlib_module_names - REQUIRED - {"_typeshed", "typing_extensions"} == excluded
 
 
 @pytest.mark.long

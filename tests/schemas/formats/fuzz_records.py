@@ -10,7 +10,7 @@ import resource
 import sys
 import warnings
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import streamlog
@@ -40,7 +40,7 @@ JSON_FIELDS = {
     "tags": {"type": "object", "additionalProperties": {"type": "integer"}},
     "next": {"$ref": "#"},
 }
-COMMON = {"name": "é", "price": Decimal("12.50"), "at": datetime(2026, 1, 1, tzinfo=timezone.utc), "tags": {}}
+COMMON = {"name": "é", "price": Decimal("12.50"), "at": datetime(2026, 1, 1, tzinfo=UTC), "tags": {}}
 PIECES = [
     *(varint(2**bits) for bits in (7, 20, 31, 40, 62)),
     *(

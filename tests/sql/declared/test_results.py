@@ -1,7 +1,7 @@
 """A SELECT returns the fields of a declared class with their declared types."""
 
 from dataclasses import dataclass
-from datetime import datetime, time, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Generic, TypeVar
 from uuid import UUID
@@ -14,11 +14,11 @@ from streamlog import serde
 
 EAST = timezone(timedelta(hours=2))
 VALUES = {
-    "aware": [datetime(2026, 3, 2, 9, 0, 0, 500_000, EAST), datetime(2026, 3, 2, 8, tzinfo=timezone.utc)],
+    "aware": [datetime(2026, 3, 2, 9, 0, 0, 500_000, EAST), datetime(2026, 3, 2, 8, tzinfo=UTC)],
     "naive": [datetime(2026, 3, 2, 7), datetime(2026, 3, 2, 8)],
     "uuid": [UUID(int=1), UUID(int=2**127)],
     "duration": [timedelta(seconds=9), timedelta(seconds=100)],
-    "time": [time(9, tzinfo=EAST), time(8, tzinfo=timezone.utc)],
+    "time": [time(9, tzinfo=EAST), time(8, tzinfo=UTC)],
 }
 QUERIES = {
     "column": ("SELECT x FROM items", [0, 1]),
@@ -134,4 +134,4 @@ def test_exports_accept_declared_types(cluster):
 def test_command_prints_the_offset():
     from streamlog.cli.commands.sql_output import cell
 
-    assert cell(VALUES["aware"][0].astimezone(timezone.utc)) == "2026-03-02 07:00:00.5+00:00"
+    assert cell(VALUES["aware"][0].astimezone(UTC)) == "2026-03-02 07:00:00.5+00:00"

@@ -4,10 +4,8 @@ import json
 import pickle
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
-from typing import Any
-
-from typing_extensions import assert_type
+from datetime import UTC, datetime, timedelta
+from typing import Any, assert_type
 
 import streamlog
 import streamlog.aio
@@ -27,7 +25,7 @@ class Invoice:
 
 ORDER = serde.json(Order)
 INVOICE = serde.json(Invoice)
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 
 
 def bill(record: Record[str, Order]) -> Invoice:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from streamlog import col, sum_, tumbling
 from streamlog.config.cluster_config import FROM_KAFKA_CLIENT
@@ -18,7 +18,7 @@ from tests.streams.scenes import DAY, HOUR, KEYS, START, latest, send, warned, w
 
 
 def future_ms():
-    return int(datetime.now(timezone.utc).timestamp() * 1000) + HOUR // 2
+    return int(datetime.now(UTC).timestamp() * 1000) + HOUR // 2
 
 
 def windowed(emit="updates", is_moved=False, late=None, **options):

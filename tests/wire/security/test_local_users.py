@@ -29,7 +29,7 @@ def listener_serves(cluster, **options):
     with cluster.listen(**options) as listener, WireClient(listener.bootstrap_servers) as client:
         try:
             return client.call("ApiVersions", 0)["error_code"] == 0
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return False
 
 

@@ -115,7 +115,7 @@ def _converted_column(column: Column, as_numbers: bool) -> Column:
 def _may_be_infinite(column: Column) -> bool:
     try:
         return not isfinite(sum(filter(None, column)))
-    except (TypeError, OverflowError):  # The values are nested, or of several types.
+    except TypeError, OverflowError:  # The values are nested, or of several types.
         return b"null" in msgspec.json.encode(column)
 
 

@@ -8,7 +8,7 @@ columns is registered. A key of one column is written without a record around it
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -293,4 +293,4 @@ def _with_zone(value: SqlValue) -> SqlValue:
         return {name: _with_zone(item) for name, item in value.items()}
     if isinstance(value, list):
         return list(map(_with_zone, value))
-    return value.replace(tzinfo=timezone.utc) if isinstance(value, datetime) and not value.tzinfo else value
+    return value.replace(tzinfo=UTC) if isinstance(value, datetime) and not value.tzinfo else value

@@ -91,7 +91,7 @@ class RowFormat(Format):
                 is_zoned = is_zoned or has_marks(values)
         try:
             return [_ZONED + _pack(row) for row in with_zones(rows)] if is_zoned else list(map(_pack, rows))
-        except (OverflowError, UnicodeError):
+        except OverflowError, UnicodeError:
             return None
 
     def _irregular(self, rows: list[tuple[Any, ...]]) -> Bytes:
@@ -104,7 +104,7 @@ class RowFormat(Format):
     def decode(self, column: Bytes) -> list[RowStruct | None]:
         try:
             return list(starmap(self._type, map(self._unpack, column)))  # type: ignore[arg-type]
-        except (msgspec.DecodeError, TypeError):
+        except msgspec.DecodeError, TypeError:
             return super().decode(column)
 
     def _decode_one(self, data: bytes) -> SqlValue:

@@ -115,7 +115,7 @@ class Changes(Rows):
         finally:
             context.run(rows.close)
 
-    def _collecting(self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T, None, None]:
+    def _collecting(self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T]:
         following = self._following
         following.status = HEALTHY
         following.nulls = Reports()
@@ -177,7 +177,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
     is_read_only = context.workers.is_read_only
     views = ViewColumns(context, query)
     persistent: Continuous | None = None
-    follows: Callable[[PushConsumers], Generator[Row, None, None]]
+    follows: Callable[[PushConsumers], Generator[Row]]
     if _needs_application(query):
         persistent = _validated(context, text, query, parameters)
         columns = persistent.names
@@ -193,7 +193,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
             lambda: follow(text, with_cell_text(rewritten, [source], parameters), source, parameters),
         )
 
-        def follows(following: PushConsumers) -> Generator[Row, None, None]:
+        def follows(following: PushConsumers) -> Generator[Row]:
             source.read_with(following.consumer, views.check)
             following.nulls.is_strict = not source.is_ksqldb
             with marking_zones(traits.result.has_times), closing(plain()) as blocks:
@@ -203,9 +203,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         with suppress(SqlError):  # A result that cannot be stored, such as an INTERVAL, is only appended.
             persistent = _validated(context, text, query, parameters) if is_table else None
 
-    def started(
-        items: Callable[[PushConsumers], Generator[T, None, None]], following: PushConsumers
-    ) -> Iterator[T]:
+    def started(items: Callable[[PushConsumers], Generator[T]], following: PushConsumers) -> Iterator[T]:
         if not is_read_only:
             context.workers.ensure_running(context.queries_behind(names))
         return _counted(items(following), query.offset, query.limit)
@@ -239,7 +237,7 @@ def _key_columns(context: Context, persistent: Continuous) -> list[str]:
     return [*keys, *bounds] if bounds and (keys or not persistent.query.group_by) else []
 
 
-def _counted(rows: Generator[T, None, None], offset: int, limit: int | None) -> Iterator[T]:
+def _counted[T](rows: Generator[T], offset: int, limit: int | None) -> Iterator[T]:
     """Apply OFFSET and LIMIT to the rows, and close the generator afterwards."""
     with closing(rows):
         if limit != 0:
@@ -263,14 +261,14 @@ def _target(persistent: Continuous) -> Declaration:
 
 def _computed_rows(
     context: Context, persistent: Continuous, views: ViewColumns, following: PushConsumers
-) -> Generator[Row, None, None]:
+) -> Generator[Row]:
     with closing(_computed(context, persistent, views, following)) as updates:
         yield from (row for _, row in updates if row is not None)
 
 
 def _computed(
     context: Context, persistent: Continuous, views: ViewColumns, following: PushConsumers
-) -> Generator[Update, None, None]:
+) -> Generator[Update]:
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
     names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]

@@ -232,7 +232,7 @@ class Aggregates:
                 None if state is None else encoded
                 for state, encoded in zip(states, json_column(states), strict=True)
             ]
-        except (TypeError, ValueError):  # this is an error only if the result is written to a topic
+        except TypeError, ValueError:  # this is an error only if the result is written to a topic
             return None
 
     def updated(

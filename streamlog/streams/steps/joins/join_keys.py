@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import combinations, islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.serde import OrderedKeySerde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
     from streamlog.streams.tasks.task import Task
 
-T = TypeVar("T", bound=StreamOrTable)
 _UNFIT: Final = (SerializationError, DeserializationError, TypeError, ValueError, OverflowError)
 
 
@@ -200,7 +199,7 @@ class SpellingCheck:
             )
 
 
-def guarded(result: T, *sides: StreamOrTable) -> T:
+def guarded[T: StreamOrTable](result: T, *sides: StreamOrTable) -> T:
     """Apply `guard` to the result of a join by key."""
     has_windows = any(getattr(side, "windows", None) for side in sides)
     guard(result.node, result.program, [side.key_format for side in sides], has_windows, is_by_key=True)

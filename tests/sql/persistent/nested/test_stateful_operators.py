@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from contextlib import contextmanager
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from math import fsum
 from statistics import mode, variance
@@ -437,7 +437,7 @@ def test_arguments_that_must_be_constant(call):
         (None, None, None, None, float("inf")),
         (2**70, None, None, None, None),
         (1, 0, "2026-01-02", None, None),
-        (1, None, None, datetime(2026, 1, 2, tzinfo=timezone.utc), None),
+        (1, None, None, datetime(2026, 1, 2, tzinfo=UTC), None),
         (1, None, None, None, {"a": [Decimal("1"), None]}),
     ],
 )

@@ -165,7 +165,7 @@ with streamlog.open({path!r}, config={{"log.retention.ms": -1}}) as cluster:
 @pytest.mark.parametrize("program", [ENDS_AT_ONCE, FORKS])
 def test_results_are_written_once_if_a_program_exits_or_forks(tmp_path, program):
     path = str(tmp_path / "data")
-    fork_warning = "ignore:This process:DeprecationWarning"  # Python 3.12 warns about fork() with threads.
+    fork_warning = "ignore:This process:DeprecationWarning"  # Python warns about fork() with threads.
     command = [sys.executable, "-W", fork_warning, "-c", program.format(path=path, count=COUNT)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
