@@ -85,11 +85,7 @@ class Trials:
             feed = self._feed if self._fault is None else partial(self._feed_with, self._fault)
             driver = feed(range(warmup, warmup + count), rate, is_atomic)
             ended = monotonic_seconds() - driver.started
-            finished = {
-                number: time - driver.started
-                for number, time in enumerate(self._observer.times()[warmup:])
-                if number + warmup not in self._load.lost
-            }
+            finished = self._finish_times(warmup, driver.started)
             last = max(finished.values(), default=ended)
             self._check_topics(markers=int(is_atomic))
             notes = list(self._later_work()) if last < inf else []
@@ -120,6 +116,14 @@ class Trials:
             notes += omission_notes(report, counts)
         steps = tuple(step for report in reports for step in report.steps)
         return replace(trial, steps=steps, notes=(*trial.notes, *notes))
+
+    def _finish_times(self, warmup: int, started: float) -> dict[int, float]:
+        """Return the seconds after which each measured record was finished, omitting lost ones."""
+        return {
+            number: time - started
+            for number, time in enumerate(self._observer.times()[warmup:])
+            if number + warmup not in self._load.lost
+        }
 
     def _with_effects(self, trial: Trial, finished: dict[int, float], since: float) -> Trial:
         """Add the pause and the numbers of lost and repeated records to the figures of a trial with a fault."""

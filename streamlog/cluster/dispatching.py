@@ -235,9 +235,12 @@ class Dispatcher:
     def fail_sent(self, error: StreamlogError) -> None:
         """Fail the batches that wait for a leader's response. They may have been written."""
         with self._lock:
-            sent = [(item, item.request) for queue in self.queues.values() for item in queue if item.request]
+            sent = self._sent()
         for item, request in sent:
             self._take_results(request, [item], [in_doubt(Produced(-1, -1, -1, error))])
+
+    def _sent(self) -> list[tuple[Item, Pending]]:
+        return [(item, item.request) for queue in self.queues.values() for item in queue if item.request]
 
     def close(self) -> None:
         """Stop the dispatcher and fail all undelivered batches."""

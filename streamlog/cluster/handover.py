@@ -34,13 +34,11 @@ def hand_over_high_watermarks(peers: Peers, leaving: Broker) -> None:
         replicas = [broker for broker in reachable if broker.id in image.replicas]
         if leaving in replicas and len(replicas) > 1:
             with suppress(StreamlogError):  # a store is corrupt, or its broker has just stopped
-                ends = {b: _committed_end(b, (topic.name, number), image.log_id) for b in replicas}
-                highest = max(ends.values(), key=lambda end: end.end_offset)
-                for broker in replicas:
-                    if ends[broker].end_offset < highest.end_offset:
-                        requests.setdefault(broker, RaiseHighWatermarks([])).ends.append(
-                            (topic.name, number, image.log_id, highest)
-                        )
+                highest, behind = _highest_end(replicas, (topic.name, number), image.log_id)
+                for broker in behind:
+                    requests.setdefault(broker, RaiseHighWatermarks([])).ends.append(
+                        (topic.name, number, image.log_id, highest)
+                    )
     for broker, request in requests.items():
         broker.offer(request)
 
@@ -51,6 +49,13 @@ def note_high_watermarks(peers: Peers, broker: Broker) -> None:
         if broker.id in image.replicas and len(image.replicas) > 1:
             end = _committed_end(broker, (topic.name, number), image.log_id)
             peers.stopped_marks[image.log_id] = max(end, peers.stopped_marks.get(image.log_id, end))
+
+
+def _highest_end(replicas: list[Broker], key: Key, log_id: int) -> tuple[EpochEnd, list[Broker]]:
+    """Return the highest committed end among the replicas, and those that are behind it."""
+    ends = {broker: _committed_end(broker, key, log_id) for broker in replicas}
+    highest = max(ends.values(), key=lambda end: end.end_offset)
+    return highest, [broker for broker in replicas if ends[broker].end_offset < highest.end_offset]
 
 
 def _committed_end(broker: Broker, key: Key, log_id: int) -> EpochEnd:

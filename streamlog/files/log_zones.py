@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import groupby
 from typing import Final
@@ -60,7 +60,7 @@ def local_zone(now_ms: int) -> str | None:
 
 
 def _local_time(seconds: int) -> datetime:
-    return datetime.fromtimestamp(seconds, timezone.utc).astimezone()
+    return datetime.fromtimestamp(seconds, UTC).astimezone()
 
 
 @lru_cache(1)
@@ -73,10 +73,12 @@ def _zone_name(setting: str | None, now: int, offsets: object) -> str:
         if len(set(local.values())) > 1:
             yield from sorted(available_timezones())
 
+    def has_local_offsets(zone: ZoneInfo) -> bool:
+        return all(datetime.fromtimestamp(at, zone).utcoffset() == local[at] for at in local)
+
     for name in candidates():
         with suppress(KeyError, ValueError, OSError):
-            zone = ZoneInfo(name)
-            if all(datetime.fromtimestamp(at, zone).utcoffset() == local[at] for at in local):
+            if has_local_offsets(ZoneInfo(name)):
                 return name
     return _local_time(now).strftime("%z")
 

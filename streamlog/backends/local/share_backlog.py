@@ -27,10 +27,12 @@ from streamlog.storage.log import iterate_values
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.core.share.share_events import SharePartitionView
     from streamlog.record import TopicPartition
+    from streamlog.storage.env_transactions import Snapshot
 
 COUNTED_BYTES: Final = 1024 * 1024
 """The part of a partition's backlog in which records are read. The rest is counted from the batch headers."""
@@ -192,22 +194,37 @@ class Backlog:
             known = _segment_counts.setdefault(self._backend, {})
             version = partition.topic_id, view.leader_epoch, view.truncation_count
             known_version, counts = known.get((self._tp, self._isolation_level), (None, {}))
-            is_same = known_version == version
-            counts = {start: count for start, count in counts.items() if is_same and start >= self._start}
-            total = 0
-            while first < end:
-                stop = min(end, first - first % SEGMENT_OFFSETS + SEGMENT_OFFSETS)
-                is_whole = stop - first == SEGMENT_OFFSETS and stop <= view.last_stable_offset
-                count = counts.get(first) if is_whole else None
-                if count is None:
-                    count = _visible(
-                        first, pieces_of(snapshot, partition, first, stop, self._isolation_level)
-                    )
-                    if is_whole:
-                        counts[first] = count
-                total += count
-                first = stop
+            counts = self._from_start(counts) if known_version == version else {}
+            total = self._count_segments(
+                snapshot, partition, range(first, end), view.last_stable_offset, counts
+            )
             known[self._tp, self._isolation_level] = version, counts
+        return total
+
+    def _from_start(self, counts: dict[int, int]) -> dict[int, int]:
+        return {start: count for start, count in counts.items() if start >= self._start}
+
+    def _count_segments(
+        self,
+        snapshot: Snapshot,
+        partition: Partition,
+        offsets: range,
+        stable_end: int,
+        counts: dict[int, int],
+    ) -> int:
+        """Count the visible offsets of a range, and remember those of whole segments in `counts`."""
+        first, end = offsets.start, offsets.stop
+        total = 0
+        while first < end:
+            stop = min(end, first - first % SEGMENT_OFFSETS + SEGMENT_OFFSETS)
+            is_whole = stop - first == SEGMENT_OFFSETS and stop <= stable_end
+            count = counts.get(first) if is_whole else None
+            if count is None:
+                count = _visible(first, pieces_of(snapshot, partition, first, stop, self._isolation_level))
+                if is_whole:
+                    counts[first] = count
+            total += count
+            first = stop
         return total
 
     def _enqueued_ms(self, record: Record) -> int:

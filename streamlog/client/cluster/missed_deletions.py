@@ -57,18 +57,24 @@ def check_changes(
     committed: Callable[[], Mapping[TopicPartition, int]],
 ) -> None:
     """Warn if the cleaner has removed unread versions of a directory's table that a group or queue has held."""
-    backend = cast("LogBackend", backend_of(cluster))
     with suppress(StreamlogError):
-        if not backend.topic_config(topic).compacts:
-            return
-        numbers = range(len(backend.topic(topic).partitions))
-        offsets = committed()
-        places = [TopicPartition(topic, number) for number in numbers]
-        # Finding holds takes longer.
-        if any(_compacted_end(backend, tp) > offsets.get(tp, 0) for tp in places):
-            holds = admin_of(cluster).holds([topic]).get(topic, [])
-            if any(hold.has_missed and hold.reader.key == f"{kind}:{name}" for hold in holds):
-                warn_of_missed_changes(kind, name, topic)
+        if _has_missed_changes(cluster, f"{kind}:{name}", topic, committed):
+            warn_of_missed_changes(kind, name, topic)
+
+
+def _has_missed_changes(
+    cluster: ClusterClients, reader: str, topic: str, committed: Callable[[], Mapping[TopicPartition, int]]
+) -> bool:
+    backend = cast("LogBackend", backend_of(cluster))
+    if not backend.topic_config(topic).compacts:
+        return False
+    numbers = range(len(backend.topic(topic).partitions))
+    offsets = committed()
+    places = [TopicPartition(topic, number) for number in numbers]
+    if not any(_compacted_end(backend, tp) > offsets.get(tp, 0) for tp in places):
+        return False  # finding holds takes longer
+    holds = admin_of(cluster).holds([topic]).get(topic, [])
+    return any(hold.has_missed and hold.reader.key == reader for hold in holds)
 
 
 def _compacted_end(backend: LogBackend, tp: TopicPartition) -> int:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from importlib import import_module
 from itertools import chain, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -39,7 +40,9 @@ if TYPE_CHECKING:
     from streamlog.client.declarations.descriptions import Declaration
     from streamlog.client.handles import Formats
     from streamlog.client.services.cluster_clients import ClusterClients
+    from streamlog.columns import Columns
     from streamlog.record import Record
+    from streamlog.values.accepted_types import AcceptedField
     from streamlog.values.descriptions import Encoding
 
 SAMPLE_RECORDS: Final = 400
@@ -110,12 +113,12 @@ class _Check:
         if self._formats.key is not serde.STR or not keyed or any(map(_may_be_text, keyed)):
             return None
         with closing(self._records()) as records:
-            if any(record.key and _may_be_text(record) for record in records):
+            if any(map(_may_be_text, filter(attrgetter("key"), records))):
                 return None
         key = keyed[0].key
         return f"its keys are not plain text, such as {key!r:.80}. Declare their format, key={_key_format(key)!r}"
 
-    def _records(self, partition: int | None = None) -> Generator[Record, None, None]:
+    def _records(self, partition: int | None = None) -> Generator[Record]:
         with closing(LogFollower(self._cluster, self._topic)) as follower:
             ranges = stable_ranges(follower.views()[1])
             for part in follower.read(ranges if partition is None else {partition: ranges[partition]}):
@@ -230,16 +233,17 @@ class _Side:
             never_stored = varying_fields(self._plain(written), self._types)
             again, has_read = observed_call(read_again)
             # The decoder calls a built-in factory such as `date.today` from C, where it cannot be observed.
-            has_read |= any(
-                field.default_is_external
-                or any(own.kind == "date" for own in alternatives(field.type, self._types))
-                for field in fields.values()
-            )
+            has_read |= any(map(self._has_external_default, fields.values()))
             names = sorted(fields.keys() - never_stored.keys())
             if names and (has_read or self._codec.serialize(again) != written):
                 return names
             self._harmless.add(frozenset(fields))
         return []
+
+    def _has_external_default(self, field: AcceptedField) -> bool:
+        return field.default_is_external or any(
+            own.kind == "date" for own in alternatives(field.type, self._types)
+        )
 
 
 def _may_be_text(record: Record) -> bool:
@@ -272,23 +276,28 @@ def sample_keys(cluster: ClusterClients, topic: str) -> list[bytes]:
 
 def _sample(cluster: ClusterClients, topic: str) -> list[Record]:
     """Return records from both ends of the partitions, except dead letters."""
-    records: list[Record] = []
     if any(partition.leader is None for partition in cluster.topic(topic)):  # a read would wait for one
-        return records
+        return []
     # The follower would wait for a partition whose end is unknown, which a sample does not need.
     spans = stable_ranges(backend_of(cluster).topic_views(topic)[1])
     # At least two offsets at each end, because the last may be that of a transaction's marker.
     filled = [(number, span) for number, span in spans.items() if span][: SAMPLE_RECORDS // 4]
     count = SAMPLE_RECORDS // 2 // max(len(filled), 1)
-    size = 0
     with closing(LogFollower(cluster, topic)) as follower:
         oldest = follower.read({number: span[:count] for number, span in filled})
         newest = follower.read({number: span[count:][-count:] for number, span in filled})
-        for part in chain(oldest, newest):
-            records += filter(_is_ordinary, records_in(part))
-            size += sum(len(value or b"") for value in part.values or ())
-            if size > SAMPLE_BYTES:
-                break
+        return _ordinary_records(chain(oldest, newest))
+
+
+def _ordinary_records(parts: Iterable[Columns]) -> list[Record]:
+    """Return the records that are not dead letters, until their values exceed the size of a sample."""
+    records: list[Record] = []
+    size = 0
+    for part in parts:
+        records += filter(_is_ordinary, records_in(part))
+        size += sum(len(value or b"") for value in part.values or ())
+        if size > SAMPLE_BYTES:
+            break
     return records
 
 

@@ -63,8 +63,8 @@ def _decoded(records: dict[bytes, bytes]) -> Iterator[tuple[Description, set[byt
     for key, value in records.items():
         if key == _OPTIONS:
             continue
+        arrays = [other for other in records if other.startswith(key + b":")]
         with suppress(msgspec.DecodeError):
-            arrays = [other for other in records if other.startswith(key + b":")]
             if not arrays:
                 yield msgspec.json.decode(value, type=Description), {key}
             for other in arrays:
@@ -186,7 +186,7 @@ def declarations_of(cluster: ClusterClients, topic: str) -> list[Description]:
     """Return each declaration of a topic, oldest first. A topic that does not exist has none."""
     try:
         return _Stored(cluster, topic, warns=False).declarations
-    except (UnknownTopicOrPartitionError, AuthorizationError):
+    except UnknownTopicOrPartitionError, AuthorizationError:
         return []
 
 
@@ -199,7 +199,7 @@ def description_of(cluster: ClusterClients, topic: str, *, waits: bool = True) -
         if not waits and cluster.topic(FLOW_TOPIC)[0].leader is None:
             return None
         descriptions = descriptions_of(cluster, topic)
-    except (UnknownTopicOrPartitionError, AuthorizationError):
+    except UnknownTopicOrPartitionError, AuthorizationError:
         return None
     return merged(descriptions) if descriptions else None
 
@@ -255,7 +255,7 @@ def output_types_of(cluster: ClusterClients, topic: str) -> OutputTypes:
     """Return the types that applications write to a topic."""
     try:
         return common_types(list(_Stored(cluster, topic, warns=False).outputs.values()))
-    except (UnknownTopicOrPartitionError, AuthorizationError):
+    except UnknownTopicOrPartitionError, AuthorizationError:
         return OutputTypes()
 
 
@@ -268,7 +268,7 @@ def source_tables_of(cluster: ClusterClients, topic: str) -> list[SourceTable]:
     """Return the database tables that a topic copies, unless it has a class or the records of another source."""
     try:
         stored = _Stored(cluster, topic, warns=False)
-    except (UnknownTopicOrPartitionError, AuthorizationError):
+    except UnknownTopicOrPartitionError, AuthorizationError:
         return []
     descriptions = stored.descriptions
     has_class = any(description.columns for description in descriptions)

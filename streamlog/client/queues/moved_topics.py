@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
 from streamlog.client.services.cluster_clients import admin_of
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streamlog.client.queues.backend import QueueProgress
     from streamlog.client.services.cluster_clients import ClusterClients
 
-MovedTopics: TypeAlias = set[tuple[str, str]]
+type MovedTopics = set[tuple[str, str]]
 """Pairs of a queue and a topic that it no longer reads."""
 
 
@@ -85,13 +85,17 @@ def skip_finished_jobs(cluster: ClusterClients, queue: str, topics: tuple[str, .
 def _former_queues(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> dict[str, str]:
     """Return the former queue of each topic whose finished jobs a queue would repeat."""
     with suppress(AuthorizationError, UnknownTopicOrPartitionError):
-        return {
-            topic: former
-            for former, omitted in omitted_topics(cluster).items()
-            for topic in omitted
-            if former != queue and topic in topics and _repeats(cluster, topic, former, queue)
-        }
+        return _repeated_topics(cluster, queue, topics)
     return {}
+
+
+def _repeated_topics(cluster: ClusterClients, queue: str, topics: tuple[str, ...]) -> dict[str, str]:
+    return {
+        topic: former
+        for former, omitted in omitted_topics(cluster).items()
+        for topic in omitted
+        if former != queue and topic in topics and _repeats(cluster, topic, former, queue)
+    }
 
 
 def _repeats(cluster: ClusterClients, topic: str, former: str, queue: str) -> bool:

@@ -100,15 +100,21 @@ def check_tombstones(
     if not unread or age_ms < RetentionLimits(cluster, topic).current().tombstone_ms:
         return
     with closing(LogFollower(cluster, topic)) as follower:
-        for number, span in unread:
-            # A client of Kafka cannot tell a removed record from a transaction's marker.
-            if follower.is_remote:
-                compacts = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
-                has_gap = compacts and sum(map(len, follower.read({number: span}))) < len(span)
-            else:
-                has_gap = is_compacted_after(cluster, TopicPartition(topic, number), span.start)
-            if has_gap:
-                raise _lost(topic, number, span.start, "compaction may have removed a deletion after it")
+        _check_gaps(cluster, topic, follower, unread)
+
+
+def _check_gaps(
+    cluster: ClusterClients, topic: str, follower: LogFollower, unread: list[tuple[int, range]]
+) -> None:
+    for number, span in unread:
+        # A client of Kafka cannot tell a removed record from a transaction's marker.
+        if follower.is_remote:
+            compacts = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
+            has_gap = compacts and sum(map(len, follower.read({number: span}))) < len(span)
+        else:
+            has_gap = is_compacted_after(cluster, TopicPartition(topic, number), span.start)
+        if has_gap:
+            raise _lost(topic, number, span.start, "compaction may have removed a deletion after it")
 
 
 def _lost(topic: str, number: int, offset: int, reason: str) -> OffsetOutOfRangeError:

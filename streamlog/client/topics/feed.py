@@ -50,7 +50,7 @@ class Feed:
         self._clock = runtime_of(cluster).clock
         self._new_records = component_of(cluster, NewRecords)
         self._subscription = Subscription(*reading.wanted_key(), wake)
-        self._round: Generator[None, None, None] | None = None
+        self._round: Generator[None] | None = None
         self.policy = reading.policy
         self.is_ended = False
         self.unread: deque[Item] = deque()
@@ -94,15 +94,8 @@ class Feed:
         """
         count = POLL_RECORDS_MAX if is_poll else 1
         reads_log = is_last or (is_poll and not is_remote(self._cluster))
-        has_begun = False
         try:
-            while len(self.unread) < count and not self.is_ended:
-                if self._round is None:
-                    if has_begun:
-                        break
-                    self._round, has_begun = self._next_round(reads_log), True
-                if next(self._round, self) is self:
-                    self._round = None
+            self._collect(count, reads_log)
         except ClosedError:
             self.stop()
         except BaseException:
@@ -111,6 +104,17 @@ class Feed:
         finally:
             if self.is_ended:
                 self.close()
+
+    def _collect(self, count: int, reads_log: bool) -> None:
+        """Finish the current round and at most one more, until `count` records are unread."""
+        has_begun = False
+        while len(self.unread) < count and not self.is_ended:
+            if self._round is None:
+                if has_begun:
+                    break
+                self._round, has_begun = self._next_round(reads_log), True
+            if next(self._round, self) is self:
+                self._round = None
 
     def stop(self) -> None:
         """End the feed without blocking."""
@@ -127,7 +131,7 @@ class Feed:
             with suppress(ValueError):  # another thread is in `fill`, and closes it
                 unfinished.close()
 
-    def _next_round(self, reads_log: bool) -> Generator[None, None, None]:
+    def _next_round(self, reads_log: bool) -> Generator[None]:
         """Add what has become ready, and pause after each batch."""
         check_open(self._cluster)
         subscription = self._subscription
@@ -159,27 +163,30 @@ class Feed:
     def _read_log(self, is_resumed: bool) -> Iterator[None]:
         now_ms = self._clock.wall_ms()
         with closing(LogFollower(self._cluster, self._reading.topic)) as follower:
-            views = self._checked_views(follower)
-            if is_resumed and self._reading.after is not None:
-                cursor = Cursor(self._scanned, self._time_ms)
-                check_tombstones(self._cluster, self._reading.topic, cursor, views)
-            ranges = {
-                number: range(offset, view.last_stable_offset)
-                for number, (offset, view) in enumerate(zip(self._scanned, views, strict=False))
-                if offset < view.last_stable_offset
-            }
-            for ends in growths_of(self._cluster, self._reading.topic):
-                if not is_decided(ends, views):
-                    ranges, now_ms = stages(ranges, [ends])[0], self._time_ms
-                    self._new_records.wake_later(self._subscription)
-                    break
-            for part in self._reading.parts_in(follower, ranges, (self._topic_id, views)) if ranges else ():
-                if part.offsets[0] > self._scanned[part.partition]:
-                    self._checked_views(follower)  # retention may have overtaken the read
-                yield from self._add_parts([part])
-            if any(self._scanned[number] < offsets.stop for number, offsets in ranges.items()):
-                self._checked_views(follower)
-            self._pass([(number, offsets.stop) for number, offsets in ranges.items()], now_ms)
+            yield from self._read_with(follower, is_resumed, now_ms)
+
+    def _read_with(self, follower: LogFollower, is_resumed: bool, now_ms: int) -> Iterator[None]:
+        views = self._checked_views(follower)
+        if is_resumed and self._reading.after is not None:
+            cursor = Cursor(self._scanned, self._time_ms)
+            check_tombstones(self._cluster, self._reading.topic, cursor, views)
+        ranges = {
+            number: range(offset, view.last_stable_offset)
+            for number, (offset, view) in enumerate(zip(self._scanned, views, strict=False))
+            if offset < view.last_stable_offset
+        }
+        for ends in growths_of(self._cluster, self._reading.topic):
+            if not is_decided(ends, views):
+                ranges, now_ms = stages(ranges, [ends])[0], self._time_ms
+                self._new_records.wake_later(self._subscription)
+                break
+        for part in self._reading.parts_in(follower, ranges, (self._topic_id, views)) if ranges else ():
+            if part.offsets[0] > self._scanned[part.partition]:
+                self._checked_views(follower)  # retention may have overtaken the read
+            yield from self._add_parts([part])
+        if any(self._scanned[number] < offsets.stop for number, offsets in ranges.items()):
+            self._checked_views(follower)
+        self._pass([(number, offsets.stop) for number, offsets in ranges.items()], now_ms)
 
     def _checked_views(self, follower: LogFollower) -> Sequence[ReplicaState]:
         """Return the partitions' offsets. Raise OffsetOutOfRangeError if unread records were deleted."""

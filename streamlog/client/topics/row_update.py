@@ -113,17 +113,20 @@ class RowUpdate:
                 return self.value
         place = Place(self._runtime.waiter())
         try:
-            while True:
-                place.join(
-                    component_of(self._cluster, Lines), self.attempts.ticket, [(self._rows.topic, self.key)]
-                )
-                while place.wait(self.attempts.claim_ms(0)):
-                    self._check_deadline("earlier calls were still updating it")
-                    self.restart()
-                if self._advance():
-                    return self.value
+            return self._run_in_line(place)
         finally:
             place.leave()
+
+    def _run_in_line(self, place: Place) -> Any:
+        while True:
+            place.join(
+                component_of(self._cluster, Lines), self.attempts.ticket, [(self._rows.topic, self.key)]
+            )
+            while place.wait(self.attempts.claim_ms(0)):
+                self._check_deadline("earlier calls were still updating it")
+                self.restart()
+            if self._advance():
+                return self.value
 
     def _advance(self) -> bool:
         if self.needs_call:
