@@ -465,8 +465,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[Any]) -> No
     """Make `--benchmark-skip` and `--benchmark-only` apply to the tests that use `streamlog_benchmark`."""
     for item in items if hasattr(config.option, "benchmark_compare") else ():
         names = getattr(item, "fixturenames", [])
-        if "streamlog_benchmark" in names and "benchmark" not in names:
-            names.append("benchmark")
+        if "streamlog_benchmark" in names:
+            item._nodeid = item.nodeid  # pytest-benchmark 5.3 reads this, and pytest 9.2 no longer has it
+            if "benchmark" not in names:
+                names.append("benchmark")
 
 
 @pytest.hookimpl(hookwrapper=True)  # `wrapper=True` needs pluggy 1.1

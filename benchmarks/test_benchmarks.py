@@ -24,6 +24,12 @@ GROUPS = ("produce", "consume", "durability", "disk")
 CELLS = [(bench, one) for bench in BENCHES if bench.group in GROUPS for one in bench.contestants]
 
 
+@pytest.fixture(autouse=True)
+def private_node_id(request: pytest.FixtureRequest) -> None:
+    """Restore an attribute that pytest-benchmark 5.3 reads, and that pytest 9.2 no longer has."""
+    request.node._nodeid = request.node.nodeid
+
+
 @pytest.mark.benchmark
 @pytest.mark.parametrize(("bench", "contestant"), CELLS, ids=lambda item: item.name)
 def test_cell(bench: Bench, contestant: Contestant, benchmark: Any, tmp_path: Path) -> None:
