@@ -24,7 +24,7 @@ def test_frozen_and_documented(struct: type[msgspec.Struct]) -> None:
 
 
 def test_every_request_has_a_token() -> None:
-    for request in events.Request.__args__:  # type: ignore[attr-defined]
+    for request in events.Request.__value__.__args__:
         assert "token" in request.__struct_fields__, request.__name__
 
 
