@@ -118,7 +118,7 @@ SHARED_NAMES = {"_accept", "_at_fork_reinit", "_is_owned"}
 THIRD_PARTY_NAME = re.compile(
     r"_[A-Z_]+"  # the error codes of confluent-kafka
     r"|_df|_sequence_to_pydf_dispatcher"  # Polars
-    r"|_marked_for_rewrite_cache|_must_rewrite|_parent_request"  # pytest
+    r"|_marked_for_rewrite_cache|_must_rewrite|_nodeid|_parent_request"  # pytest
 )
 
 
