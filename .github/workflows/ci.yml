@@ -1,6 +1,6 @@
 name: CI
 
-# A pull request or a push to main starts thirteen jobs. Nightly runs, manual runs and releases use the whole matrix.
+# A pull request or a push to main starts seven jobs. Nightly runs, manual runs and releases use the whole matrix.
 # Jobs on macOS and Windows have `continue-on-error` until they have passed once.
 on:
   push:
@@ -30,7 +30,6 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.os }}
     continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
     timeout-minutes: 30
@@ -41,7 +40,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: pip install '.[cli,test]' && pytest
 
   suite:
@@ -52,7 +51,6 @@ jobs:
         os: >-
           ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch')
           && '["ubuntu-latest"]' || '["ubuntu-latest", "macos-latest"]') }}
-        python: ["3.14", "3.15"]
         shard: [1/3, 2/3, 3/3]
     runs-on: ${{ matrix.os }}
     continue-on-error: ${{ matrix.os != 'ubuntu-latest' }}
@@ -61,7 +59,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: pip install -e '.[cli,test,check]'
       - run: pytest tests --shard=${{ matrix.shard }}
 

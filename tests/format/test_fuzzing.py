@@ -16,7 +16,7 @@ RUNS = 30_000
 
 @pytest.mark.long
 @pytest.mark.skipif(
-    find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (pip install atheris)"
+    find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (.ci/full fuzzing)"
 )
 @pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 def test_c_and_python_readers_agree_on_fuzzed_batches(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ RUNS_MIN = 1000  # a busy machine manages a few hundred runs per second
 
 @pytest.mark.long
 @pytest.mark.skipif(
-    find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (pip install atheris)"
+    find_spec("atheris") is None, reason="needs atheris, a coverage-guided fuzzer (.ci/full fuzzing)"
 )
 def test_garbage_raises_only_expected_errors(tmp_path: Path) -> None:
     corpus = tmp_path / "corpus"
