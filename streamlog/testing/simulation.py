@@ -30,7 +30,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, SupportsIndex
+from typing import Any, Final, SupportsFloat, SupportsIndex
 from zlib import crc32
 
 from streamlog.errors import (
@@ -447,7 +447,7 @@ def _is_caused_by_close(error: BaseException | None) -> bool:
     return False
 
 
-def _guarded_sleep(seconds: SupportsIndex | float) -> None:
+def _guarded_sleep(seconds: SupportsFloat | SupportsIndex) -> None:
     """Reject calls from actors. Replaces `time.sleep` while a simulated cluster is open."""
     if any(threading.get_ident() in simulation._by_thread for simulation in _in_use):
         raise IllegalStateError(
