@@ -324,10 +324,7 @@ class Environment:
 
     def last_transaction_id(self) -> int:
         """Return the id of the latest commit. Raises ClosedError."""
-        try:
-            return self._call(self._last_transaction_id)
-        except EngineError as error:
-            raise self.named(error) from error
+        return self._call(self._last_transaction_id)
 
     def _last_transaction_id(self, _: lmdb.Environment) -> int:
         """Read the id as one of the readers, so that no other thread closes or remaps the file meanwhile."""
@@ -343,11 +340,8 @@ class Environment:
 
     def sync(self) -> None:
         """Flush all commits to disk."""
-        try:
-            journal = None if self.journaled is None else self.journal
-            self._call(self._sync if journal is None else lambda _: journal.sync())
-        except EngineError as error:
-            raise self.named(error) from error
+        journal = None if self.journaled is None else self.journal
+        self._call(self._sync if journal is None else lambda _: journal.sync())
 
     def sync_every_commit(self) -> None:
         """Make a store that was opened with sync="normal" sync fully after each commit from now on.
@@ -490,6 +484,8 @@ class Environment:
                 gate = self._gate
                 if gate is None or self._forked or gate._is_owned():
                     return function(self._live_engine())
+            except EngineError as error:  # for example, another thread has just closed the file
+                raise self.named(error) from error
             finally:
                 self._calls.pop()
             check_may_block()

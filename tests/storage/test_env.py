@@ -702,6 +702,24 @@ def test_all_operations_raise_after_close(tmp_path: Path) -> None:
     environment_in(tmp_path).close()
 
 
+@pytest.mark.parametrize(
+    "method", ["release_stale_readers", "oldest_reader", "stats", "last_transaction_id", "sync"]
+)
+def test_call_that_is_overtaken_by_close_raises_closed_error(tmp_path, monkeypatch, method):
+    environment = environment_in(tmp_path)
+    live_engine = type(environment)._live_engine
+
+    def close_after_the_check(self):
+        monkeypatch.undo()
+        engine = live_engine(self)
+        assert self.close()
+        return engine
+
+    monkeypatch.setattr(type(environment), "_live_engine", close_after_the_check)
+    with pytest.raises(ClosedError):
+        getattr(environment, method)()
+
+
 def test_close_is_deferred_until_the_last_reader_finishes(tmp_path: Path) -> None:
     environment = environment_in(tmp_path)
     put(environment, b"k", b"v" * 100_000)
