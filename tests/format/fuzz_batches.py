@@ -6,7 +6,7 @@ Both must return the same records or raise the same expected error. Otherwise th
 input in the working directory. The first four bytes of an input are the layout, the record count, the last
 offset and the offset to start reading from.
 
-Requires `atheris` (pip install atheris; Linux and macOS) and the C extension.
+Requires `atheris` (`.ci/full fuzzing` installs it) and the C extension.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
     python -m tests.wire.fuzz_protocol [libFuzzer options] [CORPUS ...]
 
 The first byte of an input selects the parser for the rest. An unexpected exception ends the process and saves
-the input in the working directory, as does an input that takes 10 seconds or 1 GB. Requires `atheris` (pip
-install atheris; Linux and macOS).
+the input in the working directory, as does an input that takes 10 seconds or 1 GB. Requires `atheris`
+(`.ci/full fuzzing` installs it).
 """
 
 from __future__ import annotations
