@@ -73,7 +73,7 @@ def test_rollback_does_not_pretend_to_undo(connection):
 
 def test_result_warnings_are_python_warnings(connection):
     with pytest.warns(dbapi.Warning, match="2 values became NULL"):
-        connection.cursor().execute("SELECT PARSE_DATE(page, 'yyyy') FROM clicks")
+        connection.cursor().execute("SELECT EXTRACTJSONFIELD(page, '$.a') FROM clicks")
 
 
 def test_connection_closes_only_the_cluster_that_it_opened(tmp_path):

@@ -29,6 +29,7 @@ IGNORED: Final = "ignored "
 """The prefix for records that a persistent query leaves out under the rules of ksqlDB."""
 UNDECODABLE: Final = "cannot be decoded"
 TRY_CAST: Final = "To treat such values as NULL, use TRY_CAST"
+TRY_CALL: Final = "To treat such values as NULL, put the call inside TRY_CAST or COALESCE"
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 
@@ -136,6 +137,19 @@ def collecting(problems: Reports | None = None) -> Iterator[Reports]:
             yield collected
     finally:
         _collected.reset(token)
+
+
+def tolerant(function: Callable[..., SqlValue]) -> Callable[..., SqlValue]:
+    """Wrap a function, so that the values which it cannot convert are neither rejected nor counted."""
+
+    def call(*values: SqlValue) -> SqlValue:
+        token = _collected.set(None)
+        try:
+            return function(*values)
+        finally:
+            _collected.reset(token)
+
+    return call
 
 
 def combined(earlier: Mapping[str, Problem], later: Mapping[str, Problem]) -> Problems:

@@ -1,10 +1,13 @@
 """A value that cannot be converted fails a pull query, and sets the record of a persistent query aside."""
 
 import json
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 
 import pytest
 
+from streamlog import dbapi
 from streamlog.errors import SqlError
 from tests.sql.typed_records import memory_cluster, store_old_entry
 
@@ -245,3 +248,179 @@ def test_invalid_time_of_a_window_is_not_omitted(cluster):
         cluster.sql(query)
     cluster.sql(f"CREATE TABLE result AS {query}")
     assert list(cluster.sql("SELECT n FROM result")) == [(1,)] and len(letters(cluster)) == 1
+
+
+CONVERSIONS = {
+    # The expression, a value that it can read, and its result for that value.
+    "PARSE_DATE(x, 'MM/dd/yyyy')": ("01/25/2026", "2026-01-25"),
+    "PARSE_TIME(x, 'HH.mm')": ("10.30", "10:30:00"),
+    "YEAR(PARSE_TIMESTAMP(x, 'MM/dd/yyyy'))": ("01/25/2026", "2026"),
+    "MONTH(STRPTIME(x, '%d.%m.%Y'))": ("25.01.2026", "1"),
+    "STRINGTODATE(x, 'dd.MM.yyyy')": ("02.01.1970", "1"),
+    "DATE(x)": ("2026-01-25", "2026-01-25"),
+    "YEAR(x)": ("2026-01-25", "2026"),
+    "EXTRACT(DAY FROM x)": ("2026-01-25", "25"),
+    "DATE_TRUNC('month', x)": ("2026-01-25", "2026-01-01"),
+    "DATE_DIFF('day', DATE '2026-01-01', x)": ("2026-01-25", "24"),
+    "DATE_FORMAT(x, 'yyyy')": ("2026-01-25", "2026"),
+    "UNIX_TIMESTAMP(x)": ("1970-01-01T00:00:01", "1000"),
+    "FROM_BYTES(TO_BYTES(x, 'hex'), 'utf8')": ("41", "A"),
+}
+
+
+def readable_and_not(cluster, conversion):
+    """Write a value that a conversion can read, a NULL and one that it cannot. Return its first result."""
+    value, result = CONVERSIONS[conversion]
+    send(cluster, value, None, "soon")
+    return result
+
+
+@pytest.mark.parametrize("conversion", CONVERSIONS)
+@pytest.mark.parametrize("ending", ["", "EMIT CHANGES LIMIT 3"])
+def test_function_that_cannot_read_its_input_fails(cluster, ending, conversion):
+    readable_and_not(cluster, conversion)
+    with pytest.raises(SqlError, match=r"(?s)'soon'.* TRY_CAST") as failure:
+        list(cluster.sql(f"SELECT {conversion} FROM items {ending}"))
+    assert "offset 2" in str(failure.value)
+
+
+@pytest.mark.parametrize("conversion", CONVERSIONS)
+@pytest.mark.parametrize("form", ["items", "(SELECT g, x FROM items)"])
+def test_function_that_cannot_read_its_input_sets_the_record_aside(cluster, form, conversion):
+    result = readable_and_not(cluster, conversion)
+    cluster.sql(f"CREATE STREAM result AS SELECT CAST({conversion} AS STRING) AS v FROM {form}")
+    assert [row.v for row in cluster.sql("SELECT v FROM result")] == [result, None]
+    assert letters(cluster) == [b'{"g": "a", "x": "soon"}']
+
+
+@pytest.mark.parametrize("conversion", CONVERSIONS)
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT TRY_CAST({0} AS STRING) AS v FROM items",
+        "SELECT COALESCE(CAST({0} AS STRING), NULL) AS v FROM items",
+        "SELECT NVL(CAST({0} AS STRING), NULL) AS v FROM items",
+        "SELECT CASE WHEN {0} IS NOT NULL THEN CAST({0} AS STRING) END AS v FROM items",
+    ],
+)
+def test_query_that_handles_null_gets_it_from_a_function(cluster, query, conversion):
+    result = readable_and_not(cluster, conversion)
+    query = query.format(conversion)
+    cluster.sql(f"CREATE STREAM result AS {query}")
+    for rows in cluster.sql(query), cluster.sql("SELECT v FROM result"):
+        assert ([row.v for row in rows], rows.warnings) == ([result, None, None], ())
+
+
+def test_last_of_several_date_patterns_must_match(cluster):
+    send(cluster, "01/25/2026", "26.01.2026")
+    day = "COALESCE(PARSE_DATE(x, 'MM/dd/yyyy'), PARSE_DATE(x, 'dd.MM.yyyy'))"
+    query = f"SELECT DAY({day}) AS d, COUNT(*) AS n FROM items GROUP BY DAY({day})"
+    cluster.sql(f"CREATE TABLE result AS {query}")
+    for rows in cluster.sql(query), cluster.sql("SELECT * FROM result"):
+        assert sorted(map(tuple, rows)) == [(25, 1), (26, 1)]
+    send(cluster, "soon")
+    with pytest.raises(SqlError, match=r"dd\.MM\.yyyy.*'soon'"):
+        cluster.sql(query)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT YEAR(x) AS y, COUNT(*) AS n FROM items GROUP BY YEAR(x)",
+        "SELECT g, COALESCE(MAX(DATE(x)), DATE '2026-01-01') AS v FROM items GROUP BY g",
+        "SELECT g, COUNT(*) FILTER (WHERE YEAR(x) = 2026) AS n FROM items GROUP BY g",
+        "SELECT i.g, COUNT(*) AS n FROM items i JOIN years y ON YEAR(i.x) = y.id GROUP BY i.g",
+        "SELECT DISTINCT YEAR(x) AS y FROM items",
+    ],
+)
+def test_function_fails_in_every_clause(cluster, query):
+    send(cluster, "2026-01-25", "soon")
+    cluster.sql("CREATE TABLE years (id BIGINT PRIMARY KEY, n INT) WITH (partitions=2)")
+    with pytest.raises(SqlError, match="'soon'"):
+        cluster.sql(query)
+    cluster.sql(f"CREATE TABLE result AS {query}; SELECT * FROM result")
+    assert len(letters(cluster)) == 1
+
+
+@pytest.mark.parametrize("condition", ["x <> 'soon'", "YEAR(x) IS NOT NULL"])
+def test_function_does_not_read_a_row_that_a_condition_excludes(cluster, condition):
+    send(cluster, "2026-01-25", "soon")
+    query = f"SELECT g, MAX(YEAR(x)) AS v FROM items WHERE {condition} AND MONTH(x) = 1 GROUP BY g"
+    cluster.sql(f"CREATE TABLE result AS {query}")
+    for rows in cluster.sql(query), cluster.sql("SELECT * FROM result"):
+        assert (list(rows), rows.warnings) == ([("a", 2026)], ())
+
+
+@pytest.mark.parametrize("conversion", CONVERSIONS)
+def test_function_gives_null_in_ksqldb_dialect_and_in_an_earlier_query(cluster, conversion):
+    result = readable_and_not(cluster, conversion)
+    query = f"SELECT CAST({conversion} AS STRING) AS v FROM {{}}"
+    store_old_entry(cluster, "old", "CREATE STREAM old (v STRING)", query.format("items"), semantics=11)
+    cluster.sql(f"CREATE STREAM s (g STRING, x STRING) {KSQLDB}")
+    for text in query.format("s"), "SELECT v FROM old":
+        assert [row.v for row in cluster.sql(text)] == [result, None, None]
+
+
+@pytest.mark.parametrize("expression", ["SQRT(-LEN(x))", "LN(LEN(x) - 4)", "EXTRACTJSONFIELD(x, '$.a')"])
+def test_result_that_does_not_exist_is_null(cluster, expression):
+    send(cluster, "soon")
+    assert list(cluster.sql(f"SELECT {expression} FROM items")) == [(None,)]
+
+
+@pytest.mark.parametrize("condition", ["x = DATE '2026-01-25'", "DATE '2026-01-01' <> x"])
+def test_date_is_not_compared_with_a_date_in_another_format(cluster, condition):
+    send(cluster, "01/25/2026")
+    with pytest.raises(SqlError, match=r"'01/25/2026'.*PARSE_DATE"):
+        cluster.sql(f"SELECT x FROM items WHERE {condition}")
+    parsed = condition.replace("x", "PARSE_DATE(x, 'MM/dd/yyyy')")
+    assert len(cluster.sql(f"SELECT x FROM items WHERE {parsed}")) == 1
+
+
+@pytest.mark.parametrize(
+    ("type", "value", "rounded"),
+    [
+        ("INT", 2.5, 2),
+        ("DECIMAL(4, 2)", Decimal("1.005"), Decimal("1.01")),
+        ("DECIMAL(4, 2)", 1.236, Decimal("1.24")),
+        ("DATE", datetime(2026, 1, 25, 10), date(2026, 1, 25)),
+        ("ARRAY<INT>", [2.5], [2]),
+    ],
+)
+def test_insert_does_not_round_a_value_unless_it_is_cast(cluster, type, value, rounded):
+    cluster.sql(f"CREATE STREAM items (x {type}) WITH (partitions=2)")
+    with pytest.raises(SqlError, match=r"rounded or truncated.* CAST"):
+        cluster.sql("INSERT INTO items VALUES (?), (?)", rounded, value)
+    with pytest.raises(dbapi.Error, match=r"rounded or truncated.* CAST"):
+        dbapi.connect(cluster).cursor().executemany("INSERT INTO items VALUES (?)", [[rounded], [value]])
+    cluster.sql(f"INSERT INTO items VALUES (CAST(? AS {type}))", value)
+    assert list(cluster.sql("SELECT x FROM items")) == [(rounded,)]
+
+
+@pytest.mark.parametrize(
+    ("type", "value", "stored"), [("DECIMAL(4, 2)", 0.1 + 0.2, Decimal("0.30")), ("INT", 0.29 * 100, 29)]
+)
+def test_insert_ignores_the_binary_error_of_a_float(cluster, type, value, stored):
+    cluster.sql(f"CREATE STREAM items (x {type}) WITH (partitions=2)")
+    assert not cluster.sql("INSERT INTO items VALUES (?)", value).warnings
+    assert list(cluster.sql("SELECT x FROM items")) == [(stored,)]
+
+
+@dataclass
+class Call:
+    x: timedelta
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT MIN(x) FROM items WHERE {}",
+        "SELECT x FROM items WHERE {} AND x < INTERVAL 1 MINUTE",
+        "SELECT x FROM items WHERE {} ORDER BY x",
+    ],
+)
+def test_declared_duration_that_is_invalid_has_no_order(cluster, query):
+    cluster.declare_topic("items", value=Call, partitions=2).write(Call(timedelta(seconds=5)))
+    send(cluster, "soon")
+    with pytest.raises(SqlError, match=r"'soon' .* CAST\(column AS STRING\)"):
+        cluster.sql(query.format("TRUE"))
+    assert list(cluster.sql(query.format("CAST(x AS STRING) <> 'soon'"))) == [(timedelta(seconds=5),)]

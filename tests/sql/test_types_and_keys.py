@@ -111,8 +111,8 @@ def test_a_declared_type_that_would_change_a_value_sets_it_aside(cluster, type, 
     assert len(set(map(repr, rows(cluster, "SELECT x FROM s")))) == 2
 
 
-def test_insert_that_rounds_warns(cluster):
-    declare(cluster, "s", "x DECIMAL(4, 2)")
+def test_insert_that_rounds_warns_in_ksqldb_dialect(cluster):
+    cluster.sql("CREATE STREAM s (x DECIMAL(4, 2)) WITH (value_format='JSON', partitions=2)")
     assert "1 value changed in column x" in warnings(cluster, "INSERT INTO s VALUES (1.5), (1.005)")
 
 

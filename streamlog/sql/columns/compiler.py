@@ -28,12 +28,13 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
-from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, is_tried, reported
+from streamlog.sql.columns.counted_casts import Conversion, is_tried, reported
 from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope, ScopeColumn
 from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
+from streamlog.sql.conversions import tolerant
 from streamlog.sql.functions import numeric, time_functions
 from streamlog.sql.functions.arrays import FOR_EACH
 from streamlog.sql.functions.constants import check_constants
@@ -55,7 +56,14 @@ from streamlog.sql.functions.operators import (
     opposite,
     ordered_strings,
 )
-from streamlog.sql.functions.registry import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
+from streamlog.sql.functions.registry import (
+    CONVERTING,
+    PARSING_FUNCTIONS,
+    PATTERN_FIRST,
+    SYNONYMS,
+    built_in_name,
+    find_function,
+)
 from streamlog.sql.functions.timestamps import Months
 from streamlog.sql.functions.types import (
     ANY,
@@ -78,7 +86,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import columns_in, operands_of
+from streamlog.sql.parsing.tree_transforms import columns_in, operands_of, parts_of
 from streamlog.sql.typedefs import Parameters, SqlValue
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
@@ -123,6 +131,8 @@ class Compiler:
         self._temporary = 0
         self.coercion = Coercion(self)
         self._conversions: list[Conversion] = []
+        self._tolerant_calls: set[int] = set()
+        """The positions of the calls whose NULL the statement handles, so that invalid input is no error."""
 
     def compile(self, expression: syntax.Expression) -> CompiledExpression:
         """Compile an expression to Python source.
@@ -498,6 +508,7 @@ class Compiler:
     def is_null(self, node: syntax.IsNull) -> CompiledExpression:
         # Python warns about `1 is None`.
         name = self.temporary()
+        self._expect_null([node.operand])
         function = f"({name} := {self.compile(node.operand).source})"
         return CompiledExpression(f"({function} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
@@ -550,12 +561,21 @@ class Compiler:
         if error := decimal_error(type):
             raise self.scope.error(node.to, error)
         is_exact = type.contains("DECIMAL")
+        if gives_null := is_tried(self.scope.text, node):
+            self._expect_null([node.operand])
         operand = self.coercion.exactly(node.operand) if is_exact else self.compile(node.operand)
         arguments = f"{operand.source}, {self.value(type)}"
-        if is_tried(self.scope.text, node):
+        if gives_null:
             return CompiledExpression(f"{self.value(cast)}({arguments})", type)
         conversion, inputs = self._conversion(node, node.operand)
         return CompiledExpression(f"{self.value(conversion.cast)}({arguments}{inputs})", type)
+
+    def _expect_null(self, operands: Sequence[syntax.Expression]) -> None:
+        """Let the functions within these operands give NULL for input that they cannot read."""
+        for operand in operands:
+            self._tolerant_calls.update(
+                part.at for part in parts_of(operand) if isinstance(part, syntax.Call)
+            )
 
     def _conversion(
         self, node: syntax.Cast | syntax.Call, operand: syntax.Expression
@@ -620,6 +640,8 @@ class Compiler:
         name = SYNONYMS.get(node.name, node.name)
         self._calls.append(node)
         built_in = built_in_name(node.name) or ""
+        if built_in in ("COALESCE", "IFNULL"):
+            self._expect_null(given[:-1])
         given = list(map(self._fitted, given)) if built_in in _CALCULATIONS else given
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
@@ -633,11 +655,13 @@ class Compiler:
             argument.is_sure and not argument.may_be_anything for argument in arguments
         )
         sources = ", ".join(argument.source for argument in arguments)
-        source = self._lazy(built_in, arguments) or self._fast(built_in, given, arguments, function.call)
-        source = source or f"{self.value(function.call)}({sources})"
+        is_tolerant = built_in in CONVERTING and node.at in self._tolerant_calls
+        call = tolerant(function.call) if is_tolerant else function.call
+        source = self._lazy(built_in, arguments) or self._fast(built_in, given, arguments, call)
+        source = source or f"{self.value(call)}({sources})"
         if is_parsed(name, arguments[0].type if arguments else UNKNOWN):
             source = f"{self.value(cast)}({arguments[0].source}, {self.value(function.type)})"
-        elif name in PARSING_FUNCTIONS:
+        elif built_in in PARSING_FUNCTIONS and not is_tolerant:
             conversion, inputs = self._conversion(node, given[0])
             source = f"{self.value(conversion.call)}({self.value(function.call)}, ({sources},){inputs})"
         return CompiledExpression(source, function.type, is_sure=is_sure)

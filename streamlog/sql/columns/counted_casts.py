@@ -4,20 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.scope import ScopeColumn
-from streamlog.sql.conversions import is_strict, reject, report_nulls
+from streamlog.sql.conversions import TRY_CALL, is_strict, reject, report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.typedefs import SqlValue
-
-PARSING_FUNCTIONS: Final = frozenset(
-    {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
-)
-"""The functions that convert their first argument, and return NULL if it is invalid."""
 
 
 class Conversion:
@@ -52,6 +47,8 @@ class Conversion:
         """Call a parsing function. `inputs` are the row's values in the columns."""
         result = function(*arguments)
         if result is None and None not in arguments:
+            if is_strict():
+                reject(self._name, 1, arguments[0], self._position(inputs), "cannot be converted", TRY_CALL)
             self._fail(arguments[0], inputs)
         return result
 

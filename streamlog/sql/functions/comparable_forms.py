@@ -17,7 +17,8 @@ from decimal import Context, Decimal
 from functools import lru_cache
 from typing import Any, Final
 
-from streamlog.sql.conversions import MISREAD, report_nulls
+from streamlog.sql.conversions import MISREAD, is_strict, report_nulls
+from streamlog.sql.functions.fitting import reject_value
 from streamlog.sql.functions.signatures import Definitions, first_type
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import DECIMAL, STRING, UNKNOWN, SqlType
@@ -128,13 +129,21 @@ def _key_of(value: SqlValue) -> str | None:
     return f"p{magnitude}" if number > 0 else f"n{magnitude.translate(_COMPLEMENT)}~"
 
 
+def _report_misfit(comparison: str, value: SqlValue) -> None:
+    """Reject a value that is not of its declared type, or else count it."""
+    if is_strict():
+        advice = "Exclude it with a condition such as CAST(column AS STRING) <> 'value'"
+        reject_value(comparison, value, "does not fit", advice)
+    report_nulls(f"{MISREAD}{comparison}", 1, value)
+
+
 def order_key(value: SqlValue) -> str | None:
     """Return a string that sorts as a duration or a number does. Other values are reported, and come first."""
     if value is None:
         return None
     key = None if isinstance(value, (list, dict)) else _key_of(value)
     if key is None:
-        report_nulls(f"{MISREAD}a comparison of declared durations or decimals", 1, value)
+        _report_misfit("a comparison of declared durations or decimals", value)
     return key or "a"
 
 
@@ -143,7 +152,7 @@ def _time_key(value: SqlValue) -> str | None:
     try:
         return None if value is None else to_timestamp(value).isoformat(timespec="microseconds")
     except ValueError, TypeError, OverflowError:
-        report_nulls(f"{MISREAD}a comparison of declared times", 1, value)
+        _report_misfit("a comparison of declared times", value)
         return "0"
 
 

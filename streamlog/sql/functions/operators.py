@@ -65,7 +65,10 @@ def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlVa
         try:
             return compare(*_comparable(left, right))
         except ValueError:
-            report_nulls("a comparison with a date or time", 1, left if isinstance(left, str) else right)
+            value = left if isinstance(left, str) else right
+            if isinstance(value, str):
+                check_date_format(value)
+            report_nulls("a comparison with a date or time", 1, value)
         except TypeError, OverflowError:
             pass  # Undeclared columns can hold incomparable values.
         return None

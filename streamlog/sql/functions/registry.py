@@ -1,7 +1,8 @@
 """The registry of SQL scalar functions, which follow the names and semantics of ksqlDB.
 
-A function returns None if any argument is None, unless it is registered with `sees_null`. Invalid input, such
-as a malformed date, also results in None, and is counted in the result's warnings. Where a result deliberately
+A function returns None if any argument is None, unless it is registered with `sees_null`. One of the
+`CONVERTING` functions rejects input that it cannot read, such as a malformed date. For the others, invalid input has
+no result, as in SQRT(-1), so it gives None and is counted in the result's warnings. Where a result deliberately
 differs from ksqlDB's, the prefix `ksql.` selects ksqlDB's form. Use `register` to add a function.
 """
 
@@ -15,7 +16,7 @@ import msgspec
 
 from streamlog.errors import SqlError
 from streamlog.errors.wording import closest
-from streamlog.sql.conversions import report_nulls
+from streamlog.sql.conversions import TRY_CALL, is_strict, reject, report_nulls
 from streamlog.sql.functions import (
     arrays,
     binary,
@@ -31,6 +32,7 @@ from streamlog.sql.functions import (
 from streamlog.sql.functions.other_dialects import EQUIVALENTS
 from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
 from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
+from streamlog.sql.provenance import locate
 
 
 class ScalarFunction(msgspec.Struct, frozen=True):
@@ -81,8 +83,12 @@ KSQL_FORMS: Final = {
 }
 """The implementations that return ksqlDB's result where the unprefixed function returns another."""
 
-_COUNTED_BY_COMPILER: Final = ("PARSE_", "STRINGTO", "STRPTIME")
-"""The compiler counts the failures of DATE and of these functions, because it can locate their records."""
+CONVERTING: Final = frozenset({*time_functions.FUNCTIONS, *binary.FUNCTIONS})
+"""The functions that read a time or an encoding. A NULL from them would hide a value, as one from CAST would."""
+PARSING_FUNCTIONS: Final = frozenset(
+    {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
+)
+"""Those that only convert their first argument. The compiler reports their failures, as it does for a CAST."""
 _INVALID_INPUT: Final = (
     *(
         ValueError,
@@ -116,7 +122,7 @@ def register(
         sees_null: Call the function even if an argument is NULL.
         takes: The minimum and maximum number of arguments. By default they are read from the signature, which
             some Python built-ins lack.
-        is_user_defined: Let exceptions propagate. A built-in function returns NULL for invalid input.
+        is_user_defined: Let exceptions propagate. A built-in function reports invalid input instead.
     """
     call = _wrapped(name.upper(), function, sees_null, hides_errors=not is_user_defined)
     least, most = takes or _arity(function)
@@ -136,11 +142,21 @@ def _wrapped(
         except _INVALID_INPUT as error:
             if not hides_errors or isinstance(error, SqlError):  # An exceeded limit is never hidden.
                 raise
-            if name != "DATE" and not name.startswith(_COUNTED_BY_COMPILER):
-                report_nulls(f"{name}(...)", 1, values[0] if len(values) == 1 else values)
+            if name not in PARSING_FUNCTIONS:
+                _report_invalid(name, values)
             return None
 
     return call
+
+
+def _report_invalid(name: str, values: Sequence[Any]) -> None:
+    """Reject or count the arguments on which a built-in function has failed."""
+    shown = values[0] if len(values) == 1 else values
+    if name in CONVERTING and is_strict():
+        operands = values[1:] if name in time_functions.TAKE_UNITS else values
+        texts = (value for value in operands if isinstance(value, (str, bytes)))
+        reject(f"{name}(...)", 1, shown, locate(next(texts, operands[-1])), "cannot be converted", TRY_CALL)
+    report_nulls(f"{name}(...)", 1, shown)
 
 
 def _arity(function: Implementation) -> tuple[int, int | None]:

@@ -50,6 +50,7 @@ from streamlog.sql.statements.leftovers import check_leftovers, earlier_inserts
 from streamlog.sql.statements.lookup_history import check_lookups
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Column, Parameters, SqlValue
+from streamlog.values.numbers import FLOAT_DIGITS
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -100,11 +101,12 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
             made.width,
             f"{made.name} has the columns {', '.join(types)}; name each at most once",
         )
+    may_round = entry is not None and context.planner.is_ksqldb(entry)
     encode, keys = target.encoder(), target.keys.names
     records = []
     for parameters, row in product(batch, made.rows):
         with marking_zones():
-            values, timestamp = _row(text, target, names, row, parameters)
+            values, timestamp = _row(text, target, names, row, parameters, may_round)
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
@@ -135,8 +137,13 @@ def _row(
     names: Sequence[str | None],
     row: Sequence[syntax.Expression],
     parameters: Parameters,
+    may_round: bool,
 ) -> tuple[dict[str, Any], int | None]:
-    """Return the values of a literal row in the types of their columns, and its timestamp if it has one."""
+    """Return the values of a literal row in the types of their columns, and its timestamp if it has one.
+
+    Raises:
+        SqlError: A value does not fit its column, or would be rounded although `may_round` is false.
+    """
     types = target.types
     if len(row) != len(names):
         raise error_at(text, row[0].at, row[0].width, f"{len(row)} values for {len(names)} columns")
@@ -152,6 +159,8 @@ def _row(
             ANY,
         ):  # pandas uses NaN for a missing value of any type.
             found = None
+        if isinstance(found, float) and not may_round and changes_values(found, cast(found, type)):
+            found = float(f"{found:.{FLOAT_DIGITS}g}")  # 0.29 * 100 is 29, apart from its binary error.
         values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
         if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
             timestamp = _time_ms(found)
@@ -164,6 +173,11 @@ def _row(
                 f"{name} is {type}, and this value cannot be cast to it: {found!r:.80}",
             )
         if name != "rowtime" and changes_values(found, values[name]):
+            if not may_round:
+                message = (
+                    f"{name} is {type}, so {found!r:.80} would be rounded or truncated; CAST it to allow that"
+                )
+                raise error_at(text, value.at, value.width, message)
             report_nulls(f"{CHANGED}column {name} {type} of {target.topic}", 1, found)
     return values, timestamp
 

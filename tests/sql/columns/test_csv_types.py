@@ -59,7 +59,8 @@ def test_each_record_is_read_by_its_own_header(sales):
         "SUBSTRING(day, 4, 2) = '01'", "LEN(n) = 1",
         "REPLACE(price, ',', '.') = '9.50'", "price = '9,50'", "day IN ('02.01.2026', '')", "id || price = '0079,50'",
         "paid = 'yes' AND n > 0", "CAST(price AS DOUBLE) = 9.5",
-        "PARSE_DATE(day, 'dd.MM.yyyy') = DATE '2026-01-02'", "COALESCE(n, '0') = '9'", "NULLIF(n, '') = 9",
+        "COALESCE(PARSE_DATE(day, 'dd.MM.yyyy'), day) = DATE '2026-01-02'", "COALESCE(n, '0') = '9'",
+        "NULLIF(n, '') = 9",
     ],
 )  # fmt: skip
 def test_queries_written_for_strings_still_work(sales, condition):

@@ -49,7 +49,8 @@ def test_format(sql, pattern, zone, expected):
     ],
 )
 def test_parse_applies_the_default_zone_only_without_a_written_one(sql, text, pattern, expected):
-    assert sql("SELECT PARSE_TIMESTAMP(?, ?, 'Europe/Helsinki')", text, pattern) == [(expected,)]
+    query = "SELECT TRY_CAST(PARSE_TIMESTAMP(?, ?, 'Europe/Helsinki') AS TIMESTAMP)"
+    assert sql(query, text, pattern) == [(expected,)]
 
 
 def test_parse_date_keeps_the_written_day(sql):
