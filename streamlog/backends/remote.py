@@ -22,8 +22,8 @@ def connect_kafka(url: str, options: dict[str, Any]) -> Cluster:
 
     try:
         adapter = import_module(ADAPTER)
-    except ModuleNotFoundError as error:
-        if error.name != "confluent_kafka":
+    except ImportError as error:
+        if error.name not in ("confluent_kafka", "confluent_kafka.cimpl"):  # It is missing, or too old.
             raise
         raise UnsupportedOperationError(
             f"connect({url!r}) requires the 'kafka' extra: pip install 'streamlog-embedded[kafka]'"

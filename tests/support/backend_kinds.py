@@ -39,9 +39,8 @@ def cluster_of_kind(kind: str, path: Path, *, with_registry: bool = False, **opt
 
 
 def skip_without_kafka_queues() -> None:
-    """Skip the test if the installed Kafka client is too old for share groups."""
-    if not hasattr(pytest.importorskip("confluent_kafka"), "ShareConsumer"):
-        pytest.skip("needs confluent-kafka 2.16")
+    """Skip the test if the Kafka client is not installed."""
+    pytest.importorskip("confluent_kafka")
 
 
 def committed(cluster: Any, topic: str) -> list[Any]:

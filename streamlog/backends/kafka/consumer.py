@@ -25,7 +25,6 @@ from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
 
 from streamlog.backends.kafka.commits import KafkaCommits
-from streamlog.backends.kafka.compatibility import ready_messages
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.handles import Consumer as Librdkafka
 from streamlog.backends.kafka.membership import KafkaMembership, matching
@@ -344,7 +343,7 @@ class KafkaBackend:
             if first is not None:
                 yield first
                 if more_max:
-                    yield from ready_messages(self.librdkafka, more_max)
+                    yield from self.librdkafka.consume(more_max, 0)
         except KafkaException as error:
             raise self.connection.translated(error, "records could not be fetched") from error
 

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import ctypes
 import os
-import re
-from typing import Any, Final
+from typing import Any
 
 # `cimpl` has the original classes, which OpenTelemetry's instrumentation of confluent-kafka replaces in the
 # package. It would trace internal records, and append a header after those that mark a resent copy.
-from confluent_kafka import __version__, admin, cimpl
-
-_VERSION: Final = tuple(map(int, re.findall(r"\d+", __version__)))
+from confluent_kafka import admin, cimpl
+from confluent_kafka.cimpl import ShareConsumer as _ShareConsumer
 
 
 class _OfOneProcess:
@@ -36,12 +34,6 @@ class _OfOneProcess:
 class AdminClient(_OfOneProcess, admin.AdminClient):  # type: ignore[misc]
     """An admin client."""
 
-    def delete_records(self, topic_partition_offsets: list[Any], **options: Any) -> Any:
-        """Delete records. Before 2.15.1, confluent-kafka releases a reference to the list that it does not own."""
-        if _VERSION < (2, 15, 1):
-            self._add_reference(topic_partition_offsets)
-        return super().delete_records(topic_partition_offsets, **options)
-
 
 class Consumer(_OfOneProcess, cimpl.Consumer):  # type: ignore[misc]
     """A consumer."""
@@ -51,7 +43,5 @@ class Producer(_OfOneProcess, cimpl.Producer):  # type: ignore[misc]
     """A producer."""
 
 
-if hasattr(cimpl, "ShareConsumer"):
-
-    class ShareConsumer(_OfOneProcess, cimpl.ShareConsumer):  # type: ignore[misc]
-        """A share consumer, which needs confluent-kafka 2.16."""
+class ShareConsumer(_OfOneProcess, _ShareConsumer):  # type: ignore[misc]
+    """A share consumer."""

@@ -22,11 +22,10 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
-from confluent_kafka import Producer as Librdkafka
 
-from streamlog.backends.kafka.compatibility import closable_producer
 from streamlog.backends.kafka.delivery import Delivery
 from streamlog.backends.kafka.failures import kafka_error_of
+from streamlog.backends.kafka.handles import Producer as Librdkafka
 from streamlog.backends.kafka.options import KafkaProducerConfig, producer_options
 from streamlog.backends.kafka.own_commits import WrittenRow
 from streamlog.client.handles import declared_tables
@@ -191,7 +190,7 @@ class KafkaProducer:
             configured: Any = self._connection.user_option(RECORDS_MAX, overrides)
             self._records_max = int(configured or 0) or sys.maxsize
             overrides = {**overrides, RECORDS_MAX: 0}
-        return self._connection.create_client(closable_producer, options, overrides, self._on_error)
+        return self._connection.create_client(Librdkafka, options, overrides, self._on_error)
 
     def __repr__(self) -> str:
         state = "closed" if self.is_closed else f"{len(self.in_flight)} records in flight"

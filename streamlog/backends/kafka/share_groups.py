@@ -14,7 +14,6 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import confluent_kafka
 from msgspec.structs import replace
 
 from streamlog.backends.kafka.connection import GROUP_SOURCE, LOGGER, Connection
@@ -83,11 +82,6 @@ class KafkaShareGroups:
         return sorted([*listed, *filter(self._own_options, self._declared - listed)])
 
     def _options(self, group_id: str) -> dict[str, Any]:
-        if not hasattr(confluent_kafka, "ShareConsumer"):
-            raise UnsupportedOperationError(
-                f"confluent-kafka {confluent_kafka.__version__} has no share consumer; "
-                "run pip install 'confluent-kafka>=2.16'"
-            )
         try:
             return self._connection.configs("GROUP", group_id)
         except InvalidRequestError as error:  # groups have no options before Kafka 4.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 import threading
 from collections import Counter
 from concurrent.futures import Future
@@ -13,7 +12,7 @@ import pytest
 
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
-from confluent_kafka import TopicCollection, TopicPartition
+from confluent_kafka import TopicCollection
 
 import streamlog
 from streamlog.backends.kafka.admin import Admin
@@ -211,15 +210,3 @@ def test_add_partitions_waits_until_responses_agree(connected, monkeypatch):
     monkeypatch.setattr(Connection, "describe_topic", sometimes_stale)
     topic.add_partitions(5)
     assert not is_stale
-
-
-def test_deleting_records_keeps_the_reference_count_of_its_argument(cluster, connected):
-    with cluster.producer() as producer:
-        producer.send("orders", b"order", partition=0)
-    wanted = [TopicPartition("orders", 0, 1)]
-    holders = [wanted] * 2  # a missing reference must not free the list during the test
-    before = sys.getrefcount(wanted)
-    [future] = backend_of(connected).admin.client.delete_records(holders[0]).values()
-    after = sys.getrefcount(wanted)
-    assert after == before
-    assert future.result(30).low_watermark == 1

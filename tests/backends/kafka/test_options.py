@@ -29,14 +29,10 @@ from streamlog.errors import ConfigError, UnsupportedOperationError
 
 NOWHERE = {"bootstrap.servers": "127.0.0.1:1", "log_level": 0}
 NOT_IN_ITS_TABLE = {"error_cb", "logger", "oauth_cb", "stats_cb", "throttle_cb"}  # handled by confluent-kafka
-TABLE_VERSION = 0x02_10_00_00  # librdkafka 2.16
-RECENT = ("https.", "sasl.oauthbearer.", "metadata.recovery.rebootstrap.")
 
 
 @pytest.mark.parametrize("name", sorted(CONNECTION - NOT_IN_ITS_TABLE))
 def test_librdkafka_knows_every_connection_option(name: str) -> None:
-    if name.startswith(RECENT) and confluent_kafka.libversion()[1] < TABLE_VERSION:
-        pytest.skip("an older librdkafka may not have this option")
     try:
         Producer({**NOWHERE, name: "no such value"})
     except KafkaException as error:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
@@ -48,15 +51,15 @@ def test_direct_requests_use_the_security_options(embedded, tmp_path, mechanism)
             assert raised.type is error
 
 
-def test_old_client_library_is_named(embedded, monkeypatch):
-    monkeypatch.delattr(confluent_kafka, "ShareConsumer", raising=False)
-    with streamlog.connect(f"kafka://{embedded.listen().bootstrap_servers}") as cluster:
-        assert cluster.share_groups == []
-        with pytest.raises(errors.UnsupportedOperationError, match=r"confluent-kafka>=2.16"):
-            cluster.share_group("workers", "jobs").consumer()
+def test_old_client_library_is_rejected():
+    program = (
+        "import confluent_kafka, streamlog; del confluent_kafka.cimpl.ShareConsumer; "
+        "streamlog.connect('kafka://127.0.0.1:1')"
+    )
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert "requires the 'kafka' extra" in result.stderr
 
 
-@pytest.mark.skipif(not hasattr(confluent_kafka, "ShareConsumer"), reason="needs confluent-kafka 2.16")
 def test_queue_runs_and_the_fixture_deletes_it(embedded):
     attempts = []
     with real_cluster(embedded.listen().bootstrap_servers, {}) as cluster:

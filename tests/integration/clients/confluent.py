@@ -9,6 +9,7 @@ from typing import Any
 import confluent_kafka
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import (
+    AdminClient,
     AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
@@ -17,8 +18,6 @@ from confluent_kafka.admin import (
     OffsetSpec,
 )
 
-from streamlog.backends.kafka.compatibility import closable_producer
-from streamlog.backends.kafka.handles import AdminClient
 from tests.integration.clients.client import ClientError, Message, Place, Received
 
 TIMEOUT_S = 30
@@ -45,7 +44,7 @@ def _failure(error: Any) -> ClientError:
 
 class Producer:
     def __init__(self, config: dict[str, Any]) -> None:
-        self._producer = closable_producer(config)
+        self._producer = confluent_kafka.Producer(config)
         if "transactional.id" in config:
             self._start()
 
