@@ -11,7 +11,7 @@ from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.csv_cells import with_text_types
+from streamlog.streams.rows.csv_cells import retyped, with_text_types
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
@@ -73,7 +73,9 @@ class WindowTop(Aggregate):
         assert self.argument is not None
         self.argument.sorted_by = arguments.by
         self._arguments = arguments
-        self._order = arguments.ranking(lambda pairs: [pair[0] for pair in pairs]).order
+        self._order = arguments.ranking(
+            lambda pairs: retyped(arguments.by, [pair[0] for pair in pairs])
+        ).order
 
     def __repr__(self) -> str:
         return f"top({self._arguments})"

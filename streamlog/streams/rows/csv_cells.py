@@ -45,13 +45,25 @@ def with_text_types(column: ColumnFunction, values: list[Value]) -> list[Value]:
     """Return the values to apply a column to, with its `text_types` in place of their strings."""
     if not column.text_types or not column.is_pure:
         return values
+    fields = column.fields
+    if fields is not None and fields.isdisjoint(column.text_types):
+        return values
     converters = {name: partial(_parsed, type) for name, type in column.text_types.items()}
-    return [_converted(value, converters, column.fields) for value in values]
+    return [_converted(value, converters, fields) for value in values]
+
+
+def retyped(column: ColumnFunction, results: list[Value]) -> list[Value]:
+    """Convert the strings that were stored for a column of one field before that field had its `text_types`."""
+    if not column.text_types or len(fields := column.fields or ()) != 1:
+        return results
+    if (wanted := column.text_types.get(*fields)) is None:
+        return results
+    return [_parsed(wanted, result) if type(result) is str else result for result in results]
 
 
 def _parsed(type: type, text: str) -> Value:
     try:
-        return msgspec.convert(text, type)
+        return msgspec.convert(text, type, strict=type is not float)
     except msgspec.ValidationError:
         return text
 

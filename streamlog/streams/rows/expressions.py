@@ -287,7 +287,7 @@ class ColumnFunction:
         self.sorted_by: ColumnFunction | None = None
         """For a top-N, what the values are sorted by later, when their headers are gone."""
         self.text_types: dict[str, type] = {}
-        """The fields that the input's description has as decimals or durations, which its JSON has as strings."""
+        """The fields that the input's description or SQL has as numbers or durations, and its JSON as strings."""
         self._copies = False
         self._is_condition = what in ("filter", "split")
         self.may_defer = False
@@ -335,9 +335,14 @@ class ColumnFunction:
         """Whether it is an expression that computes with its fields or tests them, and does not take them for text."""
         if self._expression is None or not (self._is_condition or self._expression._template.startswith("(")):
             return False
-        constants = self._expression._constants
+        return not self.has_string_constants
+
+    @property
+    def has_string_constants(self) -> bool:
+        """Whether it is an expression with a string among its constants."""
+        constants = () if self._expression is None else self._expression._constants
         items = chain.from_iterable(own if isinstance(own, frozenset) else [own] for own in constants)
-        return not any(isinstance(item, str) for item in items)
+        return any(isinstance(item, str) for item in items)
 
     @property
     def is_pure(self) -> bool:

@@ -138,8 +138,9 @@ def make_topics(program: RunnableProgram, cluster: Cluster, plans: list[Subtopol
         topics.check(topic, config)
     for topic in outputs.keys() & existing:
         accept_event_times(cluster, topic)
-    read_described_fields(cluster, program.topology.nodes)
-    for topic in outputs if program.hooks.kind == "application" else ():  # SQL describes its own
+    is_application = program.hooks.kind == "application"
+    read_described_fields(cluster, program.topology.nodes, uses_catalogue=is_application)
+    for topic in outputs if is_application else ():  # SQL describes its own
         sinks = program.output_descriptions.get(topic, [])  # the keys of two sinks may collide
         description = replace(sinks[0] if len(sinks) == 1 else Description(), source=program.subject)
         describe_output(cluster, topic, description, is_created=topic in missing)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal
+from importlib import import_module
 from itertools import chain
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.declarations.descriptions import declarations_of, describe, description_of
+from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import SourceNode, upstream_of
@@ -33,6 +35,8 @@ _DECIMAL: Final = TypeShape("decimal")
 _FIELDS_MAX: Final = 200
 """Dicts with more names than this are maps, whose names are data and must not fill the description."""
 _TYPES: Final = {"decimal": Decimal, "duration": timedelta}
+_SQL_TYPES: Final = "streamlog.sql.persistent.catalogue.text_types"
+"""SQL is a higher layer, so this module is imported by name, and only if the cluster has a catalogue."""
 
 
 class OutputFields:
@@ -101,8 +105,11 @@ def _shape_of(values: list[Any], levels: int) -> TypeShape | None:
     return TypeShape("record", fields=fields) if fields else None
 
 
-def read_described_fields(cluster: Cluster, nodes: list[Node]) -> None:
-    """Let the expressions that compute with or order the fields of untyped JSON get their described types."""
+def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue: bool) -> None:
+    """Let the expressions that compute with or order the fields of untyped JSON get their described types.
+
+    With `uses_catalogue`, the fields that a topic's description lacks get the types of their SQL columns.
+    """
     for source in nodes:
         format = source.format if isinstance(source, SourceNode) else None
         if format is None or source.topic is None or format.name != "json":
@@ -110,8 +117,14 @@ def read_described_fields(cluster: Cluster, nodes: list[Node]) -> None:
         encoding = (description_of(cluster, source.topic, waits=False) or Description()).value
         fields = (ANY if encoding is None else encoding.shape).actual.fields
         types = {field.name: _TYPES[kind] for field in fields if (kind := field.shape.actual.kind) in _TYPES}
+        if uses_catalogue and CATALOGUE in cluster.topics:
+            described = {field.name for field in fields}
+            columns = import_module(_SQL_TYPES).text_types(cluster, source.topic)
+            types |= {name: type for name, type in columns.items() if name not in described}
         for node in nodes if types else ():
             for column in node.functions if source in upstream_of([node]) else ():
                 if isinstance(column, ColumnFunction):
                     ordered = column.sorted_by or column
-                    ordered.text_types = ordered.text_types | types
+                    # An expression such as `col.price == "0.00"` takes its only field for text.
+                    if not (ordered.has_string_constants and len(ordered.fields or ()) == 1):
+                        ordered.text_types = ordered.text_types | types

@@ -31,7 +31,7 @@ from streamlog.values.numbers import EXACT
 
 
 def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
-    """Convert a string to the type of the other value, if a minimum or maximum before 0.1.0 stored it as one.
+    """Convert a string to the type of the other value, if a minimum or maximum stored it before its type was known.
 
     The upgrade of a store cannot do this, because only the next value shows that the string was something else.
     """
@@ -114,6 +114,13 @@ class _Extreme(Aggregate):
         super().__init__(argument)
         self.sample = ValueSample()
 
+    def _comparable(self, first: Value, other: Value) -> tuple[Value, Value]:
+        """Apply `_same_types`, which also converts to `float` if SQL has written the input's floats as strings."""
+        has_floats = self.argument is not None and float in self.argument.text_types.values()
+        if has_floats and {type(first), type(other)} == {str, float}:
+            return msgspec.convert((first, other), tuple[float, float], strict=False)
+        return _same_types(first, other)
+
 
 class Min(_Extreme):
     name = "min_"
@@ -152,7 +159,7 @@ class Min(_Extreme):
             with suppress(TypeError, msgspec.ValidationError):
                 if type(state) is str and type(partial) in (int, float):  # it was a CSV cell
                     state = msgspec.convert(state, float, strict=False)
-                return self.choose(*_same_types(state, partial))
+                return self.choose(*self._comparable(state, partial))
             self.sample.discard(self, state, partial)
             return partial
 
@@ -185,6 +192,8 @@ class _MinBy(_Extreme):
         try:
             return partial if state is None or self.replaces(partial[1], state[1]) else state
         except TypeError:
+            with suppress(TypeError, msgspec.ValidationError):
+                return partial if self.replaces(*self._comparable(partial[1], state[1])) else state
             self.sample.discard(self, state[1], partial[1])
             return partial
 

@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
+from streamlog.streams.rows.csv_cells import retyped
 from streamlog.streams.rows.group_reduce import LISTS, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
@@ -28,6 +29,7 @@ from streamlog.streams.tasks.store import MEMBER_MARK
 from streamlog.values.identity import Identify, identity
 
 if TYPE_CHECKING:
+    from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.tasks.store import Store
 
 IDENTITY_BYTES_MAX: Final = 64
@@ -99,6 +101,20 @@ class Members:
                     changed[key] = bits | bit
                     counts[group] += 1
         return counts
+
+    def retype(self, section: int, column: ColumnFunction) -> None:
+        """Store the members of an `OfSorted` with their type, if they are strings from before it was known.
+
+        Otherwise they could neither be compared with new values nor be retracted.
+        """
+        changed: dict[bytes, Any] = {}
+        for prefix, key, (stored, rows) in self.scan(section):
+            if (value := retyped(column, [stored])[0]) is not stored:
+                new_key = prefix + _shortened(identity, value)
+                _, others = changed.get(new_key) or self.entries.get(new_key) or (value, 0)
+                changed |= {key: None, new_key: [value, others + rows]}
+        if changed:
+            self._store.put(self._start_ms, list(changed), list(changed.values()), self.entries.newest_ms)
 
     def write(self, timestamp: int) -> None:
         """Put the changed members into the store."""
@@ -268,6 +284,10 @@ class OfSorted(OfMembers):
         removed: list[Partial] | None,
     ) -> list[AggregateState]:
         index, prefixes = self._index(members, position), members.prefixes(position)
+        if self.argument is not None and self.argument.text_types:
+            # A repartition topic may still have the strings of an earlier run.
+            added = [values and retyped(self.argument, values) for values in added]
+            removed = removed and [values and retyped(self.argument, values) for values in removed]
         changed: dict[int, SortedValues] = {}
         for key, group, given, change in members.net_changes(position, added, removed, identity):
             value, rows = members.entries.get(key) or (given, 0)
@@ -296,6 +316,8 @@ class OfSorted(OfMembers):
         """Return the sorted values of all groups in a window, by their prefixes."""
         indexes = members.entries.indexes
         if section not in indexes:
+            if self.argument is not None and self.argument.text_types:
+                members.retype(section, self.argument)
             pairs: dict[bytes, list[tuple[Rank, Any]]] = {}
             for prefix, key, (value, rows) in members.scan(section):
                 pairs.setdefault(prefix, []).extend([(self._rank(key, value), value)] * rows)
