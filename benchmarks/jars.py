@@ -15,7 +15,7 @@ from pathlib import Path
 from benchmarks.harness import UnavailableError
 
 KAFKA_VERSION = "4.4.0"
-CONNECT_VERSION = "4.3.1"
+CONNECT_VERSION = "4.4.0"
 """The Kafka Connect version of `docs/kafka-connect.md` and its test."""
 FETCH_SECONDS = 600
 

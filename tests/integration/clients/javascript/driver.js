@@ -2,16 +2,16 @@
 "use strict";
 
 const readline = require("node:readline");
+const zlib = require("node:zlib");
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require("kafkajs");
 const Lz4 = require("@2l/kafkajs-lz4");
 const snappy = require("kafkajs-snappy");
-const zstd = require("@mongodb-js/zstd");
 
 CompressionCodecs[CompressionTypes.Snappy] = snappy;
 CompressionCodecs[CompressionTypes.LZ4] = new (Lz4.default || Lz4)().codec;
 CompressionCodecs[CompressionTypes.ZSTD] = () => ({
-  compress: (encoder) => zstd.compress(encoder.buffer),
-  decompress: (buffer) => zstd.decompress(buffer),
+  compress: (encoder) => zlib.zstdCompressSync(encoder.buffer),
+  decompress: (buffer) => zlib.zstdDecompressSync(buffer),
 });
 const CODECS = { none: "None", gzip: "GZIP", snappy: "Snappy", lz4: "LZ4", zstd: "ZSTD" };
 const TOPIC_ALREADY_EXISTS = 36;
