@@ -46,6 +46,8 @@ class CsvOptions(NamedTuple):
     """Returns the decimal mark that a column had in earlier files with a delimiter, in the same way."""
     states: ColumnStates | None = None
     """The types that the topic's columns have so far, or None if the file is read by itself."""
+    spelled: Callable[[Sequence[str]], list[str]] | None = None
+    """Returns a file's column names in the letter case that the topic has. Parquet files use it too."""
 
 
 def csv_options(format: str | None, **given: Any) -> CsvOptions:

@@ -73,7 +73,7 @@ def had_other_options(state: dict[str, Any], options: CsvOptions) -> bool:
 
 def _stored_options(options: CsvOptions) -> dict[str, Any]:
     given = options._replace(
-        encoding=None, declared_kind=None, earlier_order=None, earlier_mark=None, states=None
+        encoding=None, declared_kind=None, earlier_order=None, earlier_mark=None, states=None, spelled=None
     )._asdict()
     return {name: value for name, value in given.items() if value is not None}
 
@@ -134,6 +134,8 @@ class CsvReader:
         layout = Layout(*self._state["layout"])
         if self._stored_options != self._state.get("options", {}):
             self._state.update(options=self._stored_options, types=[""] * len(layout.columns))
+        if table and self._options.spelled is not None:
+            layout = layout._replace(columns=self._options.spelled(layout.columns))
         if nulls := self._options.null_values:
             table = [["" if cell in nulls else cell for cell in cells] for cells in table]
         is_first = self._state.pop("awaits_rows", False) or is_start

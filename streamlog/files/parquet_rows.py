@@ -7,7 +7,7 @@ Hive's `field=value` directories add the columns that partitioning has removed f
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import takewhile
 from pathlib import PurePath
@@ -52,7 +52,10 @@ class ParquetRows:
         headers: The record headers with the column types.
     """
 
-    def __init__(self, file: IO[bytes], path: str) -> None:
+    def __init__(
+        self, file: IO[bytes], path: str, spelled: Callable[[Sequence[str]], list[str]] | None = None
+    ) -> None:
+        """Open a file. `spelled` returns the names under which its columns are written."""
         with _reading():
             self._file = arrow().parquet.ParquetFile(
                 file, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
@@ -60,8 +63,10 @@ class ParquetRows:
             schema = self._file.schema_arrow
         if len(set(schema.names)) < len(schema):
             raise UnsupportedOperationError("has several columns with the same name")
-        self.headers = native_headers({field.name: _spec(_readable(field.type)) for field in schema})
         self._partition = {name: value for name, value in _partition(path) if name not in schema.names}
+        self._names = (spelled or list)([*schema.names, *self._partition])
+        specs = (_spec(_readable(field.type)) for field in schema)
+        self.headers = native_headers(dict(zip(self._names, specs, strict=False)))
 
     def batches(self, start: int = 0) -> Iterator[list[bytes]]:
         """Yield the rows from index `start`."""
@@ -76,10 +81,11 @@ class ParquetRows:
                     start = max(0, start - len(batch))
 
     def _encoded(self, batch: Any) -> list[bytes]:
-        names = [*batch.schema.names, *self._partition]
         columns = list(map(_values, batch.schema.names, batch.columns))
         columns += [[value] * len(batch) for value in self._partition.values()]
-        return [ENCODER.encode(dict(zip(names, row, strict=True))) for row in zip(*columns, strict=True)]
+        return [
+            ENCODER.encode(dict(zip(self._names, row, strict=True))) for row in zip(*columns, strict=True)
+        ]
 
 
 @contextmanager

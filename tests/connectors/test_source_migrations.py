@@ -164,17 +164,6 @@ def test_newest_record_is_found_before_many_tombstones(cluster):
     assert newest_record(cluster, "t").value == b"new"
 
 
-def test_headers_that_differ_in_case_are_reported(cluster, tmp_path):
-    for number, text in enumerate(["id,Amount\n1,5\n", "id,amount\n2,6\n"]):
-        (tmp_path / f"{number}.csv").write_text(text)
-    connect(cluster, tmp_path / "*.csv", format="csv")
-    (warning,) = cluster.sql("SELECT SUM(amount) FROM t").warnings
-    both = 'COALESCE("amount", "Amount")'
-    assert both in warning.message
-    rows = cluster.sql(f"SELECT SUM({both}) FROM t")
-    assert [row[0] for row in rows] == [11] and not rows.warnings
-
-
 def test_sink_suggests_a_new_topic_after_a_key_is_renamed(cluster, url, tmp_path):
     target = f"sqlite:///{tmp_path}/out.db"
     connect(cluster, url, table="t")

@@ -170,15 +170,20 @@ class Production:
             yield entries
 
     def _continued_options(self) -> CsvOptions:
-        """Return the options with which the next CSV file starts from the types that the topic has now."""
+        """Return the options with which the next CSV file starts from the columns that the topic has now."""
         from streamlog.client.declarations.cell_types import takes_cell_types
         from streamlog.client.reading.topic_types import TopicTypes
+        from streamlog.connectors.files.column_spellings import ColumnSpellings
         from streamlog.files.column_states import ColumnStates
 
         if self._arguments.schema is not None or not takes_cell_types(self._cluster, self._topic):
             return self._csv_options
         types = TopicTypes.of(self._cluster, self._topic)
-        return self._csv_options._replace(states=ColumnStates(types.state), earlier_order=types.date_order)
+        return self._csv_options._replace(
+            states=ColumnStates(types.state),
+            earlier_order=types.date_order,
+            spelled=ColumnSpellings(self._cluster, self._topic).spelled,
+        )
 
     def _documents(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
         from streamlog.cli.records.row_input import json_entries

@@ -26,6 +26,7 @@ from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, descriptions_of
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.services.derived_topics import readable_config
+from streamlog.connectors.files.column_spellings import ColumnSpellings
 from streamlog.connectors.files.csv_records import FINISHED_MS, OPEN_ROW_BYTES_MAX, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.excluded_fields import ExcludedFields
@@ -132,6 +133,7 @@ class FileSource(Source):
         retention = TABLE_TOPIC if self._has_data or options.line_time else {}
         self.topic_config = {**retention, "max.message.bytes": str(REQUEST_BYTES_MAX)}
         self._renamed_columns: RenamedColumns | None = None
+        self._spellings: ColumnSpellings | None = None
         self._earlier_files: EarlierFiles | None = None
         self._skips_bad_rows = False
         self._value_bytes_max: int | None = None
@@ -198,6 +200,7 @@ class FileSource(Source):
         if self._options.line_time:
             self._accepted_times = AcceptedTimes(cluster, topic)
         self._compare_columns_with(destination)
+        self._spell_columns_like(destination)
         self._read_limits(destination)
         described = described_files(key, is_table=False)
         if own is not None and has_own_key:
@@ -228,6 +231,16 @@ class FileSource(Source):
         if options.format in ("csv", "parquet"):
             confirmed = [*(options.csv.types or ()), *(options.csv.columns or ())]
             self._renamed_columns = RenamedColumns(confirmed, destination)
+
+    def _spell_columns_like(self, destination: Destination) -> None:
+        """Give the columns of the next files the topic's letter case. A transform expects the names of its file."""
+        cluster, topic, options = destination.cluster, destination.topic, self._options
+        has_columns = options.format in ("csv", "parquet") and not destination.is_transformed
+        self._spellings = None
+        if has_columns and takes_cell_types(cluster, topic):
+            self._spellings = ColumnSpellings(cluster, topic, options.excluded.matches)
+        spelled = None if self._spellings is None else self._spellings.spelled
+        self._options = options._replace(csv=options.csv._replace(spelled=spelled))
 
     def _start_from(self, states: ColumnStates | None) -> None:
         """Set the column types from which the next files start."""
@@ -539,7 +552,7 @@ class FileSource(Source):
         try:
             if options.format == "parquet":
                 segments = parquet_segments(
-                    file, self._logs, number, headers, partial(self._refined, file, log)
+                    file, self._logs, number, headers, partial(self._refined, file, log), options.csv.spelled
                 )
                 yield from self._read_rows(file, number, segments)
             else:
@@ -677,11 +690,13 @@ class FileSource(Source):
         self._done[file.path] = file
 
     def _note_rows(self, path: str, number: str, records: list[Record]) -> None:
-        """Note the types of a file's next records, and mark an export as unfinished until its end is reached."""
+        """Note the columns of a file's next records, and mark an export as unfinished until its end is reached."""
         if self._options.holds_table(path):
             self._logs.edit(number).is_unfinished = True
         if records and (types := types_of(records[0].headers)):
             self._seen_types.update(types.specs.items())
+        if records and self._spellings is not None:
+            self._spellings.add([records[0].value])
 
     def _refined(
         self,
@@ -788,7 +803,7 @@ class FileSource(Source):
         }
         if any(name.casefold() in map(str.casefold, self._options.key) for name, _ in dates):
             return None
-        orders = {order for name, order in dates if name == column}
+        orders = {order for name, order in dates if name.casefold() == column.casefold()}
         if not orders and self._topic_types and self.destination and self.destination.is_only_source():
             is_key = column.casefold() in map(str.casefold, self._options.key)
             return None if is_key else self._topic_types.date_order(column)
@@ -799,8 +814,9 @@ class FileSource(Source):
         marks = set()
         for state in (log.parser for log in self._logs.by_number.values() if "types" in log.parser):
             layout = Layout(*state["layout"])
-            if layout.delimiter == delimiter and column in layout.columns:
-                known = Column.parse(state["types"][layout.columns.index(column)])
+            names = list(map(str.casefold, layout.columns))
+            if layout.delimiter == delimiter and column.casefold() in names:
+                known = Column.parse(state["types"][names.index(column.casefold())])
                 if known.kind in ("double", "decimal"):
                     marks.add(known.spelling or ".")
         is_key = column.casefold() in map(str.casefold, self._options.key)

@@ -7,7 +7,7 @@ parser state counts the rows that have been read. A file that is written again i
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from streamlog.connectors.files.file_content import MARK_BYTES, checksum_of, chunks_of, head_of, open_listed
@@ -40,6 +40,7 @@ def parquet_segments(
     number: str,
     headers: Headers,
     refine: Callable[[RowSegment], list[Record]],
+    spelled: Callable[[Sequence[str]], list[str]] | None,
 ) -> Iterator[RowSegment]:
     """Yield the rows that have not been read, after `refine`. The log is advanced before each segment."""
     start = logs[number].parser.get("rows", 0)
@@ -47,7 +48,7 @@ def parquet_segments(
         size = content.seek(0, os.SEEK_END)
         content.seek(max(0, size - MARK_BYTES))
         tail = content.read()
-        rows = ParquetRows(content, file.path)
+        rows = ParquetRows(content, file.path, spelled)
         headers = (*headers, *rows.headers)
         for values in rows.batches(start):
             records = [Record(value=value, headers=headers) for value in values]

@@ -113,6 +113,7 @@ class TableFiles(FileSource):
         rejected = self._rejected
         self._excluded.has_found = bool(earlier)
         destination.refresh_declarations()
+        self._spell_columns_like(destination)
         self._start_from(self._shared_states(destination, listing))
         self._compare_columns_with(None)
         misfits: list[Refusal] = []
@@ -189,6 +190,8 @@ class TableFiles(FileSource):
                 batch = CsvReader({}, options, lambda message: None).read(head, is_whole, is_whole)
                 for header in filter(None, set(batch.types)):
                     self._seen_types.update(column_types(header).specs.items())
+                if self._spellings is not None:
+                    self._spellings.add(batch.values[:1])
         return states
 
     def _converted(
