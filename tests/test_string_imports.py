@@ -45,6 +45,7 @@ REASONS = {
     "runtime/http_server.py": OPTIONAL,
     "schemas/formats/protobuf_files.py": "a schema names the well-known Protobuf files that it imports",
     "streams/rows/type_tags.py": "loads NumPy and time zones only for values that need them",
+    "streams/steps/output_fields.py": "`sql` knows the types of the columns in its topics",
     "testing/__init__.py": "loads each public name on first use",
     "values/text_classes.py": "a description names the class of a path, an IP address or a time zone",
     "wire/handlers/requests.py": "loads an API's handler at its first request",

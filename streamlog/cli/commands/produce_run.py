@@ -159,7 +159,7 @@ class Production:
         from streamlog.cli.records.row_input import csv_entries, parquet_entries
 
         if self._arguments.format == "parquet":
-            runs = parquet_entries(source, chunks, self._interrupts)
+            runs = parquet_entries(source, chunks, self._continued_options(), self._interrupts)
         else:
             runs = csv_entries(
                 source, chunks, self._continued_options(), self._interrupts, self._terminal.warn
@@ -170,7 +170,7 @@ class Production:
             yield entries
 
     def _continued_options(self) -> CsvOptions:
-        """Return the options with which the next CSV file starts from the columns that the topic has now."""
+        """Return the options with which the next file starts from the columns that the topic has now."""
         from streamlog.client.declarations.cell_types import takes_cell_types
         from streamlog.client.reading.topic_types import TopicTypes
         from streamlog.connectors.files.column_spellings import ColumnSpellings

@@ -81,13 +81,13 @@ def json_entries(
 
 
 def parquet_entries(
-    source: LineSource, chunks: Iterator[bytes], interrupts: Interrupts
+    source: LineSource, chunks: Iterator[bytes], options: CsvOptions, interrupts: Interrupts
 ) -> Iterator[tuple[Entries, Headers]]:
     """Like `csv_entries`, for Parquet. Rows are numbered like lines."""
     with spooled(chunks) as file:
         if interrupts.requested is not None:
             return
-        rows, number = ParquetRows(file, source.name), 1
+        rows, number = ParquetRows(file, source.name, options.spelled), 1
         for values in takewhile(lambda _: interrupts.requested is None, rows.batches()):
             yield Entries(range(number, number + len(values)), values), rows.headers
             number += len(values)

@@ -65,7 +65,7 @@ from streamlog.sql.formats.record_batches import (
     metadata_column,
     with_origins,
 )
-from streamlog.sql.formats.split_columns import Miss, SplitColumns, misses_in
+from streamlog.sql.formats.split_columns import check_spellings
 from streamlog.sql.formats.value_formats import JsonValues, ValueDecoder
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
@@ -229,7 +229,6 @@ class TopicSource:
         self._source_tables = _copied_tables(cluster, topic, None if is_stored else reading)
         self._added_columns = AddedColumns(self._source_tables)
         self._is_stored = is_stored
-        self._split_columns = SplitColumns()
         self._hidden_fields: dict[str, Columns | None] = {}
         """The pseudo-columns in use that a field may replace, each with a record that has that field."""
         self.registered: SchemaSample | None = None
@@ -252,11 +251,12 @@ class TopicSource:
         self._in_values = {
             name: type for name, type in layout.values.columns.items() if not self._is_hidden(name)
         }
-        self._imported: Collection[str] = ()
-        """The inferred columns, if the topic has imported rows."""
+        self._spellings: dict[str, list[str]] = {}
+        """The columns of CSV files, by their names in lower case."""
         if isinstance(layout.values, JsonValues) and layout.values.has_cell_types:
             layout.values.topic_types = self._topic_types
-            self._imported = () if self.is_declared else self._in_values
+            for name in self._in_values:
+                self._spellings.setdefault(name.lower(), []).append(name)
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
         hidden = filter(self._is_hidden, layout.values.columns)
         self._renamed = {
@@ -411,7 +411,6 @@ class TopicSource:
         """Return all the parts of the records that are needed to decode the named columns."""
         fields: set[str] = set()
         for name in names:
-            self._split_columns.used.add(name)
             if name in self._in_values or name in self._renamed:
                 fields |= self._layout.values.fields(self._renamed.get(name, name))
                 if self._added_columns:
@@ -453,13 +452,7 @@ class TopicSource:
                     self._hidden_fields[name] = part.between(row, row + 1)
 
     def add_hidden_fields(self) -> bool:
-        """Let the fields that `find_hidden_fields` has found replace their pseudo-columns. Return whether any did.
-
-        Raises:
-            SqlError: The pull query that has just run read only one spelling of a column. That is not known earlier,
-                because another part of the query may read the other spelling.
-        """
-        self._split_columns.check(self.columns)
+        """Let the fields that `find_hidden_fields` has found replace their pseudo-columns. Return whether any did."""
         examples = [example for example in self._hidden_fields.values() if example is not None]
         if examples:
             self._hidden_fields.clear()
@@ -661,9 +654,9 @@ class TopicSource:
 
     def clean_column(self, name: str, part: Columns) -> Column | None:
         """Decode one column. Return None if `block` could report anything about it."""
-        problems: list[object] = []
+        problems: list[object] = [other for other in self._spellings.get(name.lower(), ()) if other != name]
         column = self._decode(part, [name], lambda *problem: problems.append(problem))[name]
-        return None if problems or any(self._misses(part, {name: column}, self._with_metadata)) else column
+        return None if problems else column
 
     def hidden_field_search(self, names: Sequence[str]) -> list[Inspection]:
         """Return the search of `find_hidden_fields` for a query that uses the named columns, if it needs one."""
@@ -773,7 +766,7 @@ class TopicSource:
             source.event_time = None
         select = source._rows if self.is_table and not (follows or are_current) else source._timed_parts
         for part in select(fields, read or partial(self._parts, follows=follows)):
-            yield len(part), self.block(part, names, follows)
+            yield len(part), self.block(part, names)
         provenance.announce(None)
 
     def _rows(self, fields: set[str], read: Read) -> Iterator[Columns]:
@@ -958,8 +951,8 @@ class TopicSource:
 
     # -- decoding ----------------------------------------------------------------------------------------
 
-    def block(self, part: Columns, names: Sequence[str], follows: bool = False) -> Block:
-        """Decode the named columns from a batch of records. `follows` is true for a push query."""
+    def block(self, part: Columns, names: Sequence[str]) -> Block:
+        """Decode the named columns from a batch of records."""
         misfits: list[tuple[ColumnLoss, Sequence[int], Column]] = []
 
         def report(what: str, indexes: Sequence[int], given: Column) -> None:
@@ -973,12 +966,9 @@ class TopicSource:
             block[loss.column] = column = list(block[loss.column])
             for index in indexes:
                 column[index] = loss.as_written(given[index])
-        misses = self._misses(part, block, self._with_metadata)
-        if follows:
-            self._check_changes(misses)
-        else:
-            for miss in misses:
-                self._split_columns.add(miss, self.columns)
+        for name in () if self.is_declared or part.partition == NO_PARTITION else names:
+            if others := [other for other in self._spellings.get(name.lower(), ()) if other not in names]:
+                check_spellings(name, others, block[name], part)
         provenance.announce(
             None
             if part.partition == NO_PARTITION
@@ -987,33 +977,6 @@ class TopicSource:
             )
         )
         return block
-
-    def _misses(self, part: Columns, block: Block, complete: Callable[[Columns], Columns]) -> Iterator[Miss]:
-        """Yield the cells that a block lacks because of their column's letter case. `complete` adds the headers."""
-        for name in filter(self._imported.__contains__, block):
-            yield from misses_in(
-                name, block[name], part, lambda part: part if part.headers else complete(part)
-            )
-
-    def _check_changes(self, misses: Iterable[Miss]) -> None:
-        """Reject the misses of a persistent or push query, except in rows of a table that were replaced since."""
-        for miss in misses:
-            if not self.is_table or (miss.other not in self._split_columns.used and self._is_current(miss)):
-                self._split_columns.add(miss, self.columns)
-        self._split_columns.check()
-
-    def _is_current(self, miss: Miss) -> bool:
-        """Return whether a record is the latest of its key. One scan serves all the records that exist by then."""
-        _, partition, offset = miss.position
-        scanned = self._split_columns.current_offsets
-        if partition not in scanned or offset >= scanned[partition][0]:
-            with self.consumer() as consumer:
-                ends = consumer.end_offsets([TopicPartition(self.name, n) for n in range(self.partitions)])
-            rows: dict[int, set[int]] = {tp.partition: set() for tp in ends}
-            for part in self._rows(set(), self._parts):
-                rows[part.partition].update(part.offsets)
-            scanned.update({tp.partition: (end, rows[tp.partition]) for tp, end in ends.items()})
-        return offset in scanned[partition][1]
 
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
@@ -1125,8 +1088,8 @@ class TopicSource:
             or (self.reading is not None and self.reading.has_binary_values)
         ):
             return None
-        if self._imported:
-            return None  # `columns_of` converts cells, and checks the spellings of the columns.
+        if not self.is_declared and any(map(values.uses_cell_types, names)):
+            return None
         if self.is_declared and typed_json.is_supported(names, values.columns):
             return None  # Decoding by column is twice as fast.
         return format_of(row, "value", self._nonce)
@@ -1149,10 +1112,7 @@ class TopicSource:
                 self._reject(origins, what, indexes[0], given[indexes[0]])
             self._report(origins, what, indexes, given)
 
-        block = self._decode(part, names, report)
-        self._split_columns.used.update(names)
-        self._check_changes(self._misses(part, block, lambda part: with_origins(part, batch)))
-        return block
+        return self._decode(part, names, report)
 
     def _reject(self, part: Columns, what: str, index: int, value: object) -> None:
         """Raise SqlError for a record that cannot be decoded. The columns of a log line can be NULL instead."""

@@ -28,3 +28,13 @@ def test_produce_continues_the_column(cli, runs):
         assert cli("produce", "t", *paths, "--format", "csv").code == 0
     done = cli("sql", "SELECT * FROM t ORDER BY id", "--format", "csv")
     assert done.text.split() == ["id,Amount", "1,5", "2,7"]
+
+
+def test_produce_continues_a_parquet_column(cli):
+    pyarrow = pytest.importorskip("pyarrow")
+    parquet = pytest.importorskip("pyarrow.parquet")
+    for id, name in enumerate(["Amount", "amount"]):
+        parquet.write_table(pyarrow.table({"id": [id], name: [5]}), "day.parquet")
+        assert cli("produce", "t", "day.parquet", "--format", "parquet").code == 0
+    done = cli("sql", "SELECT * FROM t ORDER BY id", "--format", "csv")
+    assert done.text.split() == ["id,Amount", "0,5", "1,5"]
