@@ -29,7 +29,7 @@ IGNORED: Final = "ignored "
 """The prefix for records that a persistent query leaves out under the rules of ksqlDB."""
 UNDECODABLE: Final = "cannot be decoded"
 TRY_CAST: Final = "To treat such values as NULL, use TRY_CAST"
-TRY_CALL: Final = "To treat such values as NULL, put the call inside TRY_CAST or COALESCE"
+TRY_CALL: Final = "To treat such values as NULL, put the call inside TRY_CAST"
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 

@@ -9,6 +9,7 @@ import csv
 import gzip
 import json
 from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -59,7 +60,11 @@ def test_stream(topic: Topic) -> None:
     rows = app.stream("t", value="json").filter(col.pid > 9).filter(col.time > "2026-01-06")
     rows.group_by(col.message).aggregate("last", **{name: max_(col[name]) for name in COLUMNS})
     app.run(stop_at_end=True)
-    topic.check(app.store("last").values(), topic.source.indexed[1:])  # a store holds JSON
+    pid, message, time, price = topic.source.indexed[1]
+    price = (
+        Decimal(price) if isinstance(price, str) else price
+    )  # SQL has the type of a decimal that is a string.
+    topic.check(app.store("last").values(), [(pid, message, time, price)])
 
 
 @pytest.mark.filterwarnings("ignore:Dialect sqlite")

@@ -39,4 +39,4 @@ def test_join_of_bytes_with_an_undeclared_string_needs_its_encoding(cluster):
     query = "SELECT COUNT(*) FROM mixed m JOIN codes c ON {} = c.code"
     with pytest.raises(SqlError, match="TO_BYTES"):
         cluster.sql(query.format("m.code"))
-    assert rows(cluster, query.format("TO_BYTES(m.code, 'base64')")) == [(1,)]
+    assert rows(cluster, query.format("TRY_CAST(TO_BYTES(m.code, 'base64') AS BYTES)")) == [(1,)]

@@ -34,6 +34,5 @@ def test_date_with_a_zone_keeps_its_day(cluster, zone):
         ("STRPTIME('01:00 pm', '%I:%M %p')", 13),
     ],
 )
-def test_contradictory_fields_give_null(cluster, call, hour):
-    found = cluster.sql(f"SELECT HOUR({call})")
-    assert ([tuple(row) for row in found], bool(found.warnings)) == ([(hour,)], hour is None)
+def test_contradictory_fields_are_invalid(cluster, call, hour):
+    assert list(cluster.sql(f"SELECT TRY_CAST(HOUR({call}) AS INT)")) == [(hour,)]

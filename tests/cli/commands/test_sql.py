@@ -127,7 +127,8 @@ def test_push_query_counts_a_growing_log(process: Any, cli: Any) -> None:
 @pytest.mark.parametrize("flags", [["--quiet"], ["--json"], ["--format", "csv"]])
 @pytest.mark.parametrize("emit", ["", "EMIT CHANGES LIMIT 3"])
 def test_warnings_go_to_stderr_in_every_format(logs: Any, flags: list[str], emit: str) -> None:
-    done = logs("sql", f"SELECT PARSE_DATE(message, 'yyyy') AS n FROM logs {emit}", *flags)
+    assert logs("sql", "CREATE STREAM ksql WITH (kafka_topic='logs', value_format='JSON')").code == 0
+    done = logs("sql", f"SELECT PARSE_DATE(message, 'yyyy') AS n FROM ksql {emit}", *flags)
     assert done.code == 0 and "NULL" not in done.text
     (line,) = done.err.splitlines()
     assert line.startswith("warning: 3 values became NULL") and "offset 0 of logs" in line

@@ -90,11 +90,14 @@ def test_growing_aggregates_keep_their_order_across_blocks(cluster):
 @pytest.mark.parametrize(
     "query",
     [
-        "SELECT COUNT(PARSE_DATE(p.host, 'yyyy')) FROM hosts h JOIN pings p ON h.host = p.host",
-        "SELECT COUNT(n) FROM (SELECT EXPLODE(ARRAY[PARSE_DATE(host, 'yyyy')]) AS n FROM pings)",
+        "SELECT COUNT(PARSE_DATE(p.host, 'yyyy')) FROM hosts h JOIN ksql p ON h.host = p.host",
+        "SELECT COUNT(n) FROM (SELECT EXPLODE(ARRAY[PARSE_DATE(host, 'yyyy')]) AS n FROM ksql)",
     ],
 )
 def test_failed_conversions_are_counted_in_buffered_and_split_blocks(cluster, query):
+    cluster.sql(
+        "CREATE STREAM IF NOT EXISTS ksql (host STRING) WITH (kafka_topic='pings', value_format='JSON')"
+    )
     assert [warning.count for warning in cluster.sql(query).warnings] == [RECORDS]
 
 

@@ -584,6 +584,14 @@ def failed_cast(shop):
     assert [row[0] for row in shop.sql("SELECT TRY_CAST(id AS INT) FROM sales")] == [None] * len(shop.sales)
 
 
+@follows("put the call inside TRY_CAST")
+def failed_function(shop):
+    shop.sql(f"CREATE {SALES}")
+    shop.error(shop.sql, "SELECT PARSE_DATE(id, 'dd.MM.yyyy') FROM sales")
+    rows = shop.sql("SELECT TRY_CAST(PARSE_DATE(id, 'dd.MM.yyyy') AS DATE) FROM sales")
+    assert [row[0] for row in rows] == [None] * len(shop.sales)
+
+
 @follows("To omit such records, create a stream without `timestamp`")
 def record_without_a_time(shop):
     send(shop.cluster, "timed", [("a", {"at": START}), ("b", {"at": None})])
