@@ -21,6 +21,7 @@ from streamlog.runtime import call_all
 from streamlog.runtime.hooks.signals import ended_by_sigterm
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.sql import syntax
+from streamlog.sql.columns.pattern_mistakes import check_patterns, mentions_patterns
 from streamlog.sql.columns.zoned_windows import check_bounds, mentions_bounds
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import be_strict, collecting, null_warnings
@@ -37,6 +38,7 @@ from streamlog.sql.functions.zone_marks import marking_zones, with_zones, withou
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
+from streamlog.sql.persistent.catalogue.rules import KSQLDB, split_rules
 from streamlog.sql.persistent.workers.error_policy import marking_errors
 from streamlog.sql.persistent.workers.push_query import Changes, push
 from streamlog.sql.pull.prepared import PreparedQueries
@@ -136,6 +138,14 @@ class Sql:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 
+    def _is_ksqldb(self, text: str, statement: syntax.Statement) -> bool:
+        """Return whether a statement has a query in ksqlDB's dialect."""
+        if isinstance(statement, (syntax.CreateAs, syntax.InsertQuery)):
+            rules, _ = split_rules(text, statement, statement.options)
+            return self._is_ksqldb(text, statement.query) if rules is None else rules == KSQLDB
+        query = statement.query if isinstance(statement, syntax.Explain) else statement
+        return isinstance(query, syntax.Query) and self._context.planner.has_ksqldb_source(query)
+
     def _rows(self, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
         check_cancelled()
         if part.has_counts:
@@ -144,6 +154,8 @@ class Sql:
             check_bounds(part.statement, with_zones(parameters), self._context.planner.calendar_of)
             if not isinstance(part.statement, (syntax.InsertValues, syntax.InsertQuery)):
                 parameters = without_marks(parameters)
+        if mentions_patterns(part.text) and not self._is_ksqldb(text, part.statement):
+            check_patterns(text, part.statement)
         if isinstance(part.statement, syntax.Query):
             return self._query(text, part.statement, parameters)
         be_strict(lambda: isinstance(part.statement, syntax.InsertValues))

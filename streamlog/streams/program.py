@@ -216,6 +216,8 @@ class Program:
         (key, value) = with_declared(topic, key, value)
         format = self.format(value, "value", name)
         key_format = self.format(key, "key", name)
+        if key_format.is_text:  # Bytes and binary formats can have that key themselves.
+            self._decode_null_key(key_format)
         key_format.key_topic = name
         key_format.is_declared = formats_of(topic) is not None
         return format, key_format
@@ -241,12 +243,16 @@ class Program:
                 allowed="one function or expression",
             )
         format = computed_keys(self.format(key_argument(given), "key"))
-        if self.hooks.checks_keys:
-            decode = format.decode_one
-            format.decode_one = lambda key: None if key == NULL_KEY else decode(key)
+        self._decode_null_key(format)
         format.is_computed = True
         format.is_default = given is None
         return format
+
+    def _decode_null_key(self, format: Format) -> None:
+        """Let a format decode the key of the group of None, or of a view's NULL group, as None."""
+        if self.hooks.checks_keys:
+            decode = format.decode_one
+            format.decode_one = lambda key: None if key == NULL_KEY else decode(key)
 
     # -- stores ----------------------------------------------------------------------------------------------
 

@@ -424,3 +424,46 @@ def test_declared_duration_that_is_invalid_has_no_order(cluster, query):
     with pytest.raises(SqlError, match=r"'soon' .* CAST\(column AS STRING\)"):
         cluster.sql(query.format("TRUE"))
     assert list(cluster.sql(query.format("CAST(x AS STRING) <> 'soon'"))) == [(timedelta(seconds=5),)]
+
+
+@pytest.mark.parametrize(
+    ("function", "pattern", "meant", "result"),
+    [
+        ("FORMAT_DATE", "YYYY-MM", "yyyy-MM", "2025-12"),
+        ("DATE_FORMAT", "yyyy-MM-DD", "yyyy-MM-dd", "2025-12-30"),
+        ("FORMAT_TIMESTAMP", "yyyy-mm-dd HH:mm", "yyyy-MM-dd HH:mm", "2025-12-30 00:00"),
+        ("FORMAT_TIMESTAMP", "HH:MM", "HH:mm", "00:00"),
+        ("PARSE_DATE", "yyyy-mm-dd", "yyyy-MM-dd", date(2025, 12, 30)),
+        ("PARSE_DATE", "YYYY-MM-DD", "YYYY-MM-dd", date(2025, 12, 30)),
+    ],
+)
+@pytest.mark.parametrize("statement", ["{}", "{} EMIT CHANGES LIMIT 1", "CREATE STREAM result AS {}"])
+def test_date_pattern_of_another_database_is_rejected(cluster, statement, function, pattern, meant, result):
+    send(cluster, "2025-12-30")
+    query = f"SELECT {function}(x, '{{}}') AS v FROM items"
+    with pytest.raises(SqlError, match="in a date pattern"):
+        cluster.sql(statement.format(query.format(pattern)))
+    assert cluster.sql(query.format(meant))[0][0] == result
+
+
+@pytest.mark.parametrize(
+    ("pattern", "result"),
+    [("YYYY-ww", "2026-01"), ("yyyy-DDD", "2025-364"), ("mm:ss", "00:00"), ("yyyy''Y''", "2025Y")],
+)
+def test_date_pattern_may_use_those_letters_on_purpose(cluster, pattern, result):
+    assert cluster.sql(f"SELECT FORMAT_DATE(DATE '2025-12-30', '{pattern}')")[0][0] == result
+
+
+def test_date_pattern_keeps_its_meaning_in_ksqldb_dialect_and_in_an_earlier_query(cluster):
+    send(cluster, "2025-12-30")
+    query = "SELECT FORMAT_DATE(x, 'YYYY-MM') AS v FROM {}"
+    store_old_entry(cluster, "old", "CREATE STREAM old (v STRING)", query.format("items"), semantics=11)
+    cluster.sql(f"CREATE STREAM s (g STRING, x STRING) {KSQLDB}")
+    cluster.sql(f"CREATE STREAM chosen WITH (semantics='ksqldb') AS {query.format('items')}")
+    for text in query.format("s"), "SELECT v FROM old", "SELECT v FROM chosen":
+        assert cluster.sql(text)[0][0] == "2026-12"
+
+
+def test_series_of_dates_is_an_error_instead_of_no_rows(cluster):
+    with pytest.raises(SqlError, match="GENERATE_SERIES"):
+        cluster.sql("SELECT EXPLODE(GENERATE_SERIES(DATE '2026-01-01', DATE '2026-01-03'))")

@@ -1,13 +1,13 @@
 """An application that reads JSON gets the types of the decimals and durations that SQL has written as strings."""
 
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 
 import pytest
 
 import streamlog
-from streamlog import Streams, col, last, max_, max_by, min_, sum_
+from streamlog import Streams, col, connectors, last, max_, max_by, min_, sum_
 from tests.promises.archives import archives, extract, open_after
 
 LOW, HIGH = Decimal("9.50"), Decimal("10.25")
@@ -165,3 +165,83 @@ def test_table_retracts_stored_strings(cluster):
     ]:
         write(cluster, **changes)
         assert results(cluster, "table") == ({"low": Decimal(low), "high": Decimal(high)}, high)
+
+
+def import_csv(cluster, path, text):
+    path.write_text(text)
+    cluster.create_topic("rows", partitions=2)
+    with connectors.Worker(cluster) as worker:
+        worker.source("import", connectors.files(path, format="csv"), "rows")
+        worker.run(stop_at_end=True)
+
+
+@pytest.mark.parametrize("text", ["k,t\na,0.100\nb,1.200\n", "k;t\na;0,100\nb;1,2\n"])
+@pytest.mark.parametrize("writer", ["query", "application"])
+def test_decimal_that_was_computed_from_csv_is_not_read_as_a_cell(cluster, tmp_path, writer, text):
+    import_csv(cluster, tmp_path / "rows.csv", text)
+    if writer == "query":
+        cluster.sql("CREATE STREAM v AS SELECT k, CAST(t AS DECIMAL(6, 3)) AS t FROM rows; SELECT * FROM v")
+    else:
+        app = Streams(cluster, "writer")
+        rows = app.stream("rows", value="json")
+        rows.map(lambda row: {"t": round(Decimal(row["t"].replace(",", ".")), 3)}).to("v")
+        app.run(stop_at_end=True)
+    assert results(cluster) == ({"low": Decimal("0.1"), "high": Decimal("1.2")}, "1.200")
+
+
+def test_cells_keep_their_spelling_in_a_stream_that_is_declared_over_csv(cluster, tmp_path):
+    import_csv(cluster, tmp_path / "rows.csv", "k;t\na;1.234\nb;2,5\n")
+    cluster.sql("CREATE STREAM rows (k STRING, t DECIMAL(8, 3))")
+
+    def build(app):
+        app.stream("rows", value="json").group_by(lambda _: "all").aggregate("total", sum_(col.t))
+
+    assert run(cluster, build).store("total")["all"] == 1236.5
+
+
+DAY = date(2026, 3, 16)
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        col.day == DAY,
+        col.day != date(2026, 3, 15),
+        col.day >= DAY,
+        date(2026, 3, 15) < col.day,
+        col.day.is_in([DAY]),
+        col.at == datetime(2026, 3, 16, 10),
+        col.at > datetime(2026, 3, 16),
+    ],
+    ids=repr,
+)
+@pytest.mark.parametrize("source", ["sql", "csv"])
+def test_date_constant_is_compared_with_the_date_in_a_string(cluster, tmp_path, source, condition):
+    rows = [("a", "2026-03-15", "2026-03-15 10:00"), ("b", "2026-03-16", "2026-03-16 10:00")]
+    if source == "sql":
+        cluster.sql("CREATE STREAM rows (k STRING, day DATE, at TIMESTAMP) WITH (partitions=2)")
+        cluster.sql(f"INSERT INTO rows VALUES {rows[0]}, {rows[1]}")
+    else:
+        import_csv(cluster, tmp_path / "rows.csv", "\n".join(["k,day,at", *map(",".join, rows), ""]))
+    seen = []
+    run(cluster, lambda app: app.stream("rows", value="json").filter(condition).map(col.k).peek(seen.append))
+    assert seen == ["b"]
+
+
+@pytest.mark.parametrize("step", ["peek", "process", "table"])
+def test_null_group_of_a_view_has_the_key_none(cluster, step):
+    cluster.sql(f"{SALES}; INSERT INTO sales VALUES ('a', 9.5), (NULL, 10.25)")
+    cluster.sql("CREATE TABLE v AS SELECT k, SUM(t) AS t FROM sales GROUP BY k; SELECT * FROM v")
+    seen = {}
+
+    def build(app):
+        if step == "table":
+            app.table("v", key="str", value="json", store="rows")
+        elif step == "peek":
+            app.stream("v", key="str", value="json").peek(seen.__setitem__, with_key=True)
+        else:
+            app.stream("v", key="str", value="json").process(lambda row: seen.update({row.key: row.value}))
+
+    app = run(cluster, build)
+    found = dict(app.store("rows").items()) if step == "table" else seen
+    assert found == {"a": {"t": "9.50"}, None: {"t": "10.25"}}

@@ -75,6 +75,7 @@ from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.for_sql.deployment import read_committed
 from streamlog.streams.for_sql.programs import AnyStream, SourceNode
 from streamlog.streams.for_sql.rows import Format, TimeRule, col, described, format_of
+from streamlog.values.fitting import letters_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -308,6 +309,11 @@ class TopicSource:
     def has_log_fields(self) -> bool:
         """Whether the values have a field in which loggers put the level. Many other records have a `message`."""
         return any(name.lower() in LOG_FIELDS["level"] for name in self._in_values)
+
+    def ignore_punctuation(self) -> None:
+        """Let a field such as `Unit Price` fill the declared column `unit_price`, as it fills that of a class."""
+        if isinstance(self._layout.values, JsonValues):
+            self._layout.values.name_form = letters_of
 
     def text_column(self, field: str) -> str:
         """Add a hidden column with the unparsed CSV cells of a field, or the unparsed value, and return its name."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
 from functools import partial
@@ -28,7 +28,6 @@ from streamlog.sql.formats.column_decoders import (
     strings,
 )
 from streamlog.sql.formats.typed_json import typed_columns
-from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import NESTED, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import without_zone
@@ -96,6 +95,8 @@ class JsonValues(ValueDecoder):
 
     topic_types: TopicTypes | None = None
     """The source of the types for CSV cells that were undecided when they were imported."""
+    name_form: Callable[[str], str] = staticmethod(str.upper)
+    """Returns the form in which the name of a field matches that of a declared column."""
 
     def __init__(
         self, columns: dict[str, SqlType], is_declared: bool = False, has_cell_types: bool = False
@@ -140,7 +141,7 @@ class JsonValues(ValueDecoder):
             if some:
                 columns = _fields(values, tuple(some), is_exact, report)
                 if self._is_declared:
-                    match_in_any_case(values, some, columns, is_exact, self.columns)
+                    match_in_any_case(values, some, columns, is_exact, self.columns, self.name_form)
                 block |= zip(some, columns, strict=True)
         for name in names:
             # A declared type, or one that a stored query inferred without the header, suffices for native JSON.
@@ -166,7 +167,7 @@ class JsonValues(ValueDecoder):
         if types.is_text(name) and self.columns[name] == UNKNOWN and not self._is_declared:
             return cells
         if self._is_declared and name not in types.types:
-            name = item({field: field for field in types.types}, name) or name
+            name = next(iter(_spellings(name, types.types, self.columns, self.name_form)), name)
         values = typed_column(name, types, cells)
         return list(map(without_zone, values)) if types.types.get(name) == "timestamptz" else values
 
@@ -246,11 +247,9 @@ def match_in_any_case(
     columns: list[list[Any]],
     is_exact: bool,
     declared: Container[str],
+    form: Callable[[str], str] = str.upper,
 ) -> None:
-    """Fill in the fields whose names differ in case, such as `page` for the declared column PAGE.
-
-    A field that is itself a `declared` column belongs only to that one.
-    """
+    """Fill in the fields whose names have the same `form`, such as `page` for the declared column PAGE."""
     incomplete = [(name, column) for name, column in zip(names, columns, strict=True) if None in column]
     indexes = sorted(
         {index for _, column in incomplete for index, value in enumerate(column) if value is None}
@@ -258,10 +257,21 @@ def match_in_any_case(
     objects = _objects(values, indexes, is_exact)
     spellings = set().union(*objects)
     for name, column in incomplete:
-        others = {other for other in spellings if other.upper() == name.upper() and other not in declared}
+        others = _spellings(name, spellings, declared, form)
         for index, fields in zip(indexes, objects, strict=True) if others else ():
             if name not in fields:
-                column[index] = next((value for other, value in fields.items() if other in others), None)
+                column[index] = next((fields[other] for other in others if other in fields), None)
+
+
+def _spellings(
+    name: str, fields: Iterable[str], declared: Container[str], form: Callable[[str], str]
+) -> list[str]:
+    """Return the other fields that can fill a column, starting with those that differ only in case.
+
+    A field that is itself a `declared` column belongs only to that one.
+    """
+    others = sorted(field for field in fields if form(field) == form(name) and field not in declared)
+    return sorted(others, key=lambda field: field.upper() != name.upper())
 
 
 class UnwrappedValues(ValueDecoder):

@@ -243,6 +243,8 @@ class Planner:
             reading = self._reading(known.topic, use, may_be_table=False) if known.columns is None else None
             topic = self.topic(known.topic, known, before, reading)
             topic.is_ksqldb = self.is_ksqldb(entry)
+            if not (topic.is_ksqldb or entry.query):
+                topic.ignore_punctuation()
         elif (name := spelled(source.name, self._cluster.topics)) is not None:
             topic = self.topic(name, None, before, self._reading(name, use, may_be_table=True))
         else:

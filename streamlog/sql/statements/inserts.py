@@ -88,6 +88,9 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     if target.kind == "TABLE" and entry is not None and entry.query:
         message = f"{made.name} is maintained by a query: INSERT INTO the query's source instead"
         raise error_at(text, made.at, made.width, message)
+    if target.columns is None:
+        message = f"{made.name} was created without a column list, which INSERT needs; add one with CREATE OR REPLACE"
+        raise error_at(text, made.at, made.width, message)
     types = target.types
     names = (
         list(types)

@@ -1,10 +1,15 @@
-"""Comparisons with constants in expressions, where an enum member equals its value and a UUID equals its text."""
+"""Comparisons with constants in expressions, where an enum member equals its value and a UUID equals its text.
+
+JSON has dates and times as strings, so a string that meets such a constant is parsed first.
+"""
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Container
+from datetime import date, datetime
 from enum import Enum
+from functools import partial
 from numbers import Number
 from uuid import UUID
 
@@ -21,6 +26,9 @@ def with_plain_forms(source: str, names: dict[str, object]) -> str:
     tree = ast.parse(source)
     for node in ast.walk(tree):
         match node:
+            case ast.Compare(left, _, [ast.Name(name)]) if kind := _date_type(names.get(name)):
+                names[f"{name}_parsed"] = partial(_parsed, kind)
+                node.left = ast.Call(ast.Name(f"{name}_parsed"), [left], [])
             case ast.Compare(left, [ast.Eq() | ast.NotEq() | ast.In() as operator], [ast.Name(name)]):
                 is_set = isinstance(operator, ast.In)
                 if is_set or isinstance(names.get(name), (str, int, Enum, UUID)):
@@ -30,6 +38,20 @@ def with_plain_forms(source: str, names: dict[str, object]) -> str:
                     node.left = ast.NamedExpr(ast.Name("v"), left)
                     node.comparators = [ast.parse(right, mode="eval").body]
     return f"({ast.unparse(tree)})"
+
+
+def _date_type(constant: object) -> type[date] | None:
+    """Return `date` or `datetime` if that is the type of a constant, or of all its items."""
+    kinds = set(map(type, constant)) if isinstance(constant, frozenset) else {type(constant)}
+    return date if kinds == {date} else datetime if kinds == {datetime} else None
+
+
+def _parsed(kind: type[date], value: Value) -> Value:
+    """Convert an ISO 8601 string. Any other value is compared as it is."""
+    try:
+        return kind.fromisoformat(value) if type(value) is str else value
+    except ValueError:
+        return value
 
 
 class _OperandByType(dict[type, object]):

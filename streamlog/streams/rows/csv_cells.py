@@ -29,8 +29,12 @@ def inputs_of(column: ColumnFunction, values: list[Value], headers: Sequence[Hea
     types = {own: types_of(own) for own in dict.fromkeys(headers)}
     if all(found is None or found.is_native for found in types.values()):
         return values
-    fields = (by or column).fields
-    typed = [_typed(value, types[own], fields) for value, own in zip(values, headers, strict=True)]
+    fields, computed = (by or column).fields, (by or column).computed_fields
+    converters = {own: _cell_converters(found, computed) for own, found in types.items()}
+    typed = [
+        _converted(value, converters[own], fields) if converters[own] else value
+        for value, own in zip(values, headers, strict=True)
+    ]
     if by is not None and typed != values:
         raise ConfigError(
             f"top(by={by}) would compare CSV cells as text; convert them, as in by=lambda row: float(row['price'])",
@@ -68,8 +72,10 @@ def _parsed(type: type, text: str) -> Value:
         return text
 
 
-def _typed(value: Value, types: ColumnTypes | None, fields: frozenset[str] | None) -> Value:
-    return value if types is None or types.is_native else _converted(value, types.converters, fields)
+def _cell_converters(types: ColumnTypes | None, computed: set[str]) -> dict[str, Callable[[str], Value]]:
+    if types is None or types.is_native:
+        return {}
+    return {name: convert for name, convert in types.converters.items() if name not in computed}
 
 
 def _converted(

@@ -8,7 +8,8 @@ An expression is compiled to a list comprehension, once for dicts and once for o
 
 Expressions follow Python's rules: a missing field or a None operand raises what it would in a function.
 Decimals are not rounded, unless the expression has a division or a power. As in SQL, an enum member equals its
-value and a UUID equals its text, if one of the two is a constant.
+value and a UUID equals its text, if one of the two is a constant. A string is compared with a constant date or
+time as the date or time that it holds.
 """
 
 from __future__ import annotations
@@ -254,6 +255,7 @@ class ColumnFunction:
         "modifies",
         "sorted_by",
         "text_types",
+        "computed_fields",
         "_copies",
         "_is_condition",
         "_function",
@@ -288,6 +290,8 @@ class ColumnFunction:
         """For a top-N, what the values are sorted by later, when their headers are gone."""
         self.text_types: dict[str, type] = {}
         """The fields that the input's description or SQL has as numbers or durations, and its JSON as strings."""
+        self.computed_fields: set[str] = set()
+        """Those that a step or query wrote. They are no CSV cells, although their records keep the file's headers."""
         self._copies = False
         self._is_condition = what in ("filter", "split")
         self.may_defer = False

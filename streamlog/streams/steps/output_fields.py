@@ -114,12 +114,15 @@ def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue
         format = source.format if isinstance(source, SourceNode) else None
         if format is None or source.topic is None or format.name != "json":
             continue
-        encoding = (description_of(cluster, source.topic, waits=False) or Description()).value
+        description = description_of(cluster, source.topic, waits=False) or Description()
+        encoding = description.value
         fields = (ANY if encoding is None else encoding.shape).actual.fields
         types = {field.name: _TYPES[kind] for field in fields if (kind := field.shape.actual.kind) in _TYPES}
+        computed = set() if description.is_declared else set(types)
         if uses_catalogue and CATALOGUE in cluster.topics:
             described = {field.name for field in fields}
-            columns = import_module(_SQL_TYPES).text_types(cluster, source.topic)
+            columns, is_result = import_module(_SQL_TYPES).text_types(cluster, source.topic)
+            computed |= columns.keys() if is_result else set()
             types |= {name: type for name, type in columns.items() if name not in described}
         for node in nodes if types else ():
             for column in node.functions if source in upstream_of([node]) else ():
@@ -128,3 +131,4 @@ def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue
                     # An expression such as `col.price == "0.00"` takes its only field for text.
                     if not (ordered.has_string_constants and len(ordered.fields or ()) == 1):
                         ordered.text_types = ordered.text_types | types
+                        ordered.computed_fields |= computed

@@ -35,7 +35,7 @@ from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.watermarks import clock_key
-from streamlog.values.keys import written_key
+from streamlog.values.keys import NULL_KEY, written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.builder import ProgramBuilder
@@ -346,6 +346,8 @@ class Batch(Mapping[str, list[Any]]):
         if self._key_format.is_computed:
             decode = key_decoder(self._key_format)
             return [None if key is None else decode(key) for key in keys]
+        if self._key_format.is_text and NULL_KEY in keys:
+            keys = [None if key == NULL_KEY else key for key in keys]
         return self._key_format.decode(keys)
 
     @property

@@ -21,22 +21,24 @@ _COLUMN_TYPES: Final = {"DECIMAL": Decimal, "DOUBLE": float}
 _TRAIT_TYPES: Final = {DECIMAL: Decimal, DURATION: timedelta}
 
 
-def text_types(cluster: Cluster, topic: str) -> dict[str, type]:
-    """Return the Python types of a topic's fields that may be strings, or none if the catalogue is unreadable.
+def text_types(cluster: Cluster, topic: str) -> tuple[dict[str, type], bool]:
+    """Return the Python types of a topic's fields that may be strings, and whether a query has written them.
 
-    As for sinks, the declaration of the topic's query wins, or else the newest. SQL does not write a SOURCE.
+    There are none if the catalogue is unreadable. As for sinks, the declaration of the topic's query wins, or else
+    the newest. SQL does not write a SOURCE.
     """
     try:
         entries = {} if cluster.topic(TOPIC)[0].leader is None else Catalogue(cluster).entries()
         own = [entry for entry in entries.values() if entry.create and entry.declared.topic == topic]
     except AuthorizationError, SqlError, msgspec.DecodeError, UnicodeDecodeError:
-        return {}
+        return {}, False
     entry = max(reversed(own), key=lambda entry: bool(entry.query), default=None)
     if entry is None or entry.declared.is_source:
-        return {}
+        return {}, False
     traits = result_traits(entry.found)
-    return {
+    types = {
         name: found
         for name, type in entry.declared.types.items()
         if (found := _COLUMN_TYPES.get(type.name) or _TRAIT_TYPES.get(traits.field(name).kind))
     }
+    return types, bool(entry.query)
