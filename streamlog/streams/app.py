@@ -435,9 +435,10 @@ class Streams(SuggestsNames):
             SystemExit: SIGTERM did so, with the status 143, or either signal did in another thread.
         """
         from streamlog.streams.running.background import reporting_failure
-        from streamlog.streams.running.main_loop import run
+        from streamlog.streams.running.main_loop import run, run_feeding_queries
 
         with nullcontext() if is_main_thread() else reporting_failure(self.program):
+            run_feeding_queries(self.program, stop_at_end)
             raise_signal = run(self.program, stop_at_end)
         if stop_at_end:
             raise_signal()  # otherwise the caller would continue with incomplete output

@@ -35,6 +35,11 @@ def is_exact(number: Decimal | int) -> bool:
     return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
 
 
+def is_binary_error(number: Decimal, rounded: Decimal) -> bool:
+    """Return whether rounding has removed only the error of a float, as from 0.30000000000000004 to 0.30."""
+    return is_exact(number) and rounded == Decimal(f"{number:.{FLOAT_DIGITS}g}")
+
+
 def digits_of(numbers: Iterable[Decimal]) -> tuple[int, int]:
     """Return the digits that a decimal type needs before and after the point to hold all finite `numbers`."""
     sizes = [

@@ -467,3 +467,70 @@ def test_date_pattern_keeps_its_meaning_in_ksqldb_dialect_and_in_an_earlier_quer
 def test_series_of_dates_is_an_error_instead_of_no_rows(cluster):
     with pytest.raises(SqlError, match="GENERATE_SERIES"):
         cluster.sql("SELECT EXPLODE(GENERATE_SERIES(DATE '2026-01-01', DATE '2026-01-03'))")
+
+
+def both_ways(cluster, query):
+    """Return the values of a query with one column `v`, which must be the same in a persistent query."""
+    cluster.sql(f"CREATE STREAM result AS {query}")
+    values = [row.v for row in cluster.sql(query)]
+    assert [row.v for row in cluster.sql("SELECT v FROM result")] == values and not letters(cluster)
+    return values
+
+
+def test_refund_is_rounded_like_its_sale(cluster):
+    send(cluster, "2.50", "-2.50")
+    cluster.sql(f"CREATE STREAM items (x DECIMAL(4, 2)); CREATE STREAM s (x DECIMAL(4, 2)) {KSQLDB}")
+    query = "SELECT ROUND(x * 0.19, 2) AS v FROM {}"
+    assert both_ways(cluster, query.format("items")) == [Decimal("0.48"), Decimal("-0.48")]
+    assert [row.v for row in cluster.sql(query.format("s"))] == [Decimal("0.48"), Decimal("-0.47")]
+
+
+@pytest.mark.parametrize(
+    "condition",
+    ["x < '2026-03-01'", "'2026-03-01 10:00' >= x", "NOT x > '2026-03-01'", "x <= DATE '2026-03-01'"],
+)
+def test_empty_string_is_neither_before_nor_after_a_date(cluster, condition):
+    send(cluster, "2026-02-01", "", "2026-04-01")
+    assert both_ways(cluster, f"SELECT x AS v FROM items WHERE {condition}") == ["2026-02-01"]
+
+
+@pytest.mark.parametrize("value", [1.1 * 3, "3.3000000000000003"])
+def test_decimal_column_ignores_the_binary_error_of_a_float(cluster, value):
+    send(cluster, value)
+    cluster.sql("CREATE STREAM items (x DECIMAL(4, 2))")
+    assert list(map(str, both_ways(cluster, "SELECT x AS v FROM items"))) == ["3.30"]
+
+
+@pytest.mark.parametrize("function", ["COALESCE", "IFNULL", "NVL"])
+def test_default_of_a_date_can_be_written_as_a_string(cluster, function):
+    send(cluster, "2026-01-05", None)
+    cluster.sql("CREATE STREAM items (x DATE)")
+    days = both_ways(cluster, f"SELECT {function}(x, '9999-12-31') AS v FROM items")
+    assert days == [date(2026, 1, 5), date(9999, 12, 31)]
+    assert cluster.sql(f"SELECT {function}(x, 'never') FROM items WHERE x IS NULL")[0][0] == "never"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT FROM_UNIXTIME(x) FROM items",
+        "SELECT FROM_UNIXTIME(1767607200)",
+        "CREATE STREAM items (x TIMESTAMP); SELECT x FROM items",
+        "CREATE STREAM items (x TIMESTAMP); CREATE STREAM result AS SELECT x FROM items; SELECT * FROM result",
+        "CREATE STREAM other (x TIMESTAMP); INSERT INTO other VALUES (1767607200)",
+    ],
+)
+def test_time_in_seconds_is_not_read_as_january_1970(cluster, statement):
+    send(cluster, 1767607200)
+    with pytest.raises(SqlError, match=r"1767607200 .*seconds.* \* 1000"):
+        cluster.sql(statement)
+    cluster.sql("CREATE STREAM seconds (x BIGINT) WITH (kafka_topic='items')")
+    assert cluster.sql("SELECT FROM_UNIXTIME(x * 1000) FROM seconds")[0][0] == datetime(2026, 1, 5, 10)
+
+
+def test_time_in_early_1970_can_be_meant(cluster):
+    send(cluster, 1767607200)
+    cluster.sql(f"CREATE STREAM s (x TIMESTAMP) {KSQLDB}; CREATE STREAM other (n INT)")
+    cluster.sql("INSERT INTO other (rowtime, n) VALUES (TIMESTAMP '1970-01-21 11:00:07.2', 1)")
+    for query in "CAST(x AS TIMESTAMP) FROM items", "x FROM s", "FROM_UNIXTIME(rowtime) FROM other":
+        assert cluster.sql(f"SELECT {query}")[0][0] == datetime(1970, 1, 21, 11, 0, 7, 200_000)

@@ -8,6 +8,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, connectors, last, max_, max_by, min_, sum_
+from streamlog.testing import wait_until
 from tests.promises.archives import archives, extract, open_after
 
 LOW, HIGH = Decimal("9.50"), Decimal("10.25")
@@ -245,3 +246,19 @@ def test_null_group_of_a_view_has_the_key_none(cluster, step):
     app = run(cluster, build)
     found = dict(app.store("rows").items()) if step == "table" else seen
     assert found == {"a": {"t": "9.50"}, None: {"t": "10.25"}}
+
+
+@pytest.mark.parametrize("is_finite", [True, False])
+def test_application_runs_the_queries_that_feed_it(tmp_path, is_finite):
+    with streamlog.open(tmp_path) as cluster:
+        cluster.sql(f"{SALES}; CREATE STREAM w AS SELECT * FROM sales; CREATE STREAM v AS SELECT k FROM w")
+    with streamlog.open(tmp_path) as cluster:
+        cluster.topic("sales").write(b'{"k": "a", "t": "9.50"}')
+        app, seen = Streams(cluster, "report"), []
+        app.stream("v", value="json").peek(seen.append)
+        if is_finite:
+            app.run(stop_at_end=True)
+        else:
+            with app:
+                wait_until(lambda: seen)
+        assert seen == [{"k": "a"}]

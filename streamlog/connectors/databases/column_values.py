@@ -25,7 +25,7 @@ from uuid import UUID
 from streamlog import pitfalls
 from streamlog.connectors.databases.sql_types import is_number_type, sa
 from streamlog.values.inference import kinds_of
-from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
+from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_binary_error, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of, without_date_zone
 
 Converter = Callable[[Any], Any]
@@ -212,7 +212,7 @@ def to_fixed(context: Context, unit: Decimal, holds_nan: bool, value: Any) -> De
         rounded = context.quantize(number, unit)
     except InvalidOperation:  # too many digits
         raise ValueError from None
-    if rounded == number or (is_exact(number) and rounded == Decimal(f"{number:.{FLOAT_DIGITS}g}")):
+    if rounded == number or is_binary_error(number, rounded):
         return rounded
     raise ValueError
 

@@ -25,6 +25,7 @@ from streamlog.sql.columns.time_strings import (
     normalized_parameter,
     normalized_time,
 )
+from streamlog.sql.functions.fitting import checked_milliseconds
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
     ANY,
@@ -196,7 +197,8 @@ class Coercion:
         function = (
             normalized_parameter if is_string and isinstance(node, syntax.Parameter) else normalized_time
         )
-        return replace(operand, source=f"{value(function)}({operand.source}, {is_ordered})")
+        source = f"{value(function)}({operand.source}, {is_ordered})"
+        return replace(operand, source=source, has_null=operand.has_null or is_ordered)
 
     def _as_milliseconds(
         self,
@@ -259,6 +261,12 @@ class Coercion:
             else:
                 arguments = [*map(self._compiler.compile, nodes[:first]), *self.alike(nodes[first:])]
             time = next((argument for argument in arguments if argument.type.name in TEMPORAL), None)
+            if time is not None and function in ("COALESCE", "IFNULL"):
+                # Any other string, such as 'never', is a label that stays a string.
+                return [
+                    self._parsed(node, argument, time) if is_time_string(self.written(node)) else argument
+                    for node, argument in zip(nodes, arguments, strict=True)
+                ]
             if time is None or function not in ("GREATEST", "LEAST"):
                 return arguments
             return [
@@ -269,6 +277,9 @@ class Coercion:
             arguments = [self._compiler.compile(node) for node in nodes]
         finally:
             self.is_exact = before
+        if function == "FROM_UNIXTIME" and any(_may_be_seconds(node) for node in nodes):
+            source = f"{self._compiler.value(checked_milliseconds)}({arguments[0].source})"
+            arguments[0] = replace(arguments[0], source=source)
         if function in ("ABS", "ROUND", "SIGN"):
             return list(map(self.as_number, arguments))
         if function.startswith("REGEXP_EXTRACT"):
@@ -276,6 +287,13 @@ class Coercion:
         if function in STRING_FUNCTIONS and arguments and not is_parsed(function, arguments[0].type):
             arguments[0] = self.as_string(arguments[0])
         return arguments
+
+
+def _may_be_seconds(node: syntax.Expression) -> bool:
+    """Return whether a node is a constant, or a column whose unit of time its writer has chosen."""
+    if isinstance(node, syntax.Name):
+        return node.name.lower().rpartition(".")[2] not in _MILLISECONDS
+    return isinstance(node, (syntax.Literal, syntax.Parameter))
 
 
 def is_parsed(function: str, type: SqlType) -> bool:

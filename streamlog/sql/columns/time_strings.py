@@ -14,6 +14,7 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import Final
 
+from streamlog.sql.conversions import is_strict
 from streamlog.sql.functions.operators import check_date_format
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import SqlValue
@@ -32,7 +33,10 @@ def is_time_string(value: object) -> bool:
 
 
 def normalized_time(value: SqlValue, is_ordered: bool = False) -> SqlValue:
-    """Normalize the timestamp that a string starts with. Return any other value unchanged."""
+    """Normalize the timestamp that a string starts with. Return any other value unchanged.
+
+    An empty string is a missing time, so it has no place in an order, although as text it would come first.
+    """
     if not isinstance(value, str):
         return value
     has_time = len(value) > _DATE_CHARS
@@ -41,7 +45,7 @@ def normalized_time(value: SqlValue, is_ordered: bool = False) -> SqlValue:
     if value[4:5] != "-":
         if is_ordered:
             check_date_format(value)
-        return value
+        return None if is_ordered and not value and is_strict() else value
     if not has_time or (match := _ISO.match(value)) is None or match[2] is None:
         return value
     day, hour, minute, second, fraction, offset = match.groups("00")

@@ -27,6 +27,7 @@ import msgspec
 
 from streamlog.files.typed_columns import parsed_column
 from streamlog.sql.conversions import CHANGED
+from streamlog.sql.functions.fitting import checked_milliseconds, is_in_seconds
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
@@ -263,6 +264,8 @@ def from_number(value: SqlValue, type: SqlType) -> SqlValue:
 
 def report_losses(name: str, type: SqlType, given: Column, converted: Column, report: Report) -> None:
     """Report the values of a column that the conversion to its type turned into NULL, rounded or truncated."""
+    if type.name == "TIMESTAMP" and converted is not given:
+        checked_milliseconds(next(filter(is_in_seconds, given), None))
     if failed := _nulls(given, converted, type):
         report(ColumnLoss(name, type), failed, given)
     if converted is not given and type.contains(*NUMBERS, "DECIMAL", "DATE") and converted != given:

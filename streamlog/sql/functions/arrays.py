@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from datetime import date
 from decimal import Decimal
 from itertools import product, zip_longest
 from typing import Any, Final
@@ -92,7 +93,11 @@ def _entries_type(types: Sequence[SqlType]) -> SqlType:
     return SqlType("ARRAY", SqlType("STRUCT", fields=(("K", STRING), ("V", element_type(types)))))
 
 
-def _series(start: int, end: int, step: int | None = None) -> list[int]:
+def _series(start: SqlValue, end: int, step: int | None = None) -> list[int]:
+    if isinstance(start, date):
+        raise SqlError(
+            "GENERATE_SERIES takes integers; for dates, write DATEADD(DAYS, n, start) over such a series"
+        )
     step = step or (1 if end >= start else -1)
     check_elements("GENERATE_SERIES", (end - start) // step + 1)
     return list(range(start, end + (1 if step > 0 else -1), step))

@@ -11,10 +11,12 @@ from datetime import date, time
 from decimal import Decimal
 from typing import Final
 
+from streamlog.errors import SqlError
 from streamlog.sql.conversions import TRY_CAST, is_counted, is_strict, reject
 from streamlog.sql.functions.types import DOUBLE, SqlType
 from streamlog.sql.provenance import locate
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.streams.for_sql.rows import SECONDS
 
 _NUMBER: Final = re.compile(r"\s*[-+]?(?:(\d{1,100})|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?)\s*", re.ASCII)
 
@@ -43,6 +45,27 @@ def fitted(value: SqlValue, type: SqlType, user: str) -> SqlValue:
 def reject_value(user: str, value: SqlValue, problem: str, advice: str = TRY_CAST) -> None:
     """Call `conversions.reject` for one value of the current block."""
     reject(user, 1, value, None if is_counted(user) else locate(value), problem, advice)
+
+
+def is_in_seconds(value: SqlValue) -> bool:
+    """Return whether a value is a number that is a recent time in seconds, and early 1970 in milliseconds."""
+    return type(value) in (int, float, Decimal) and SECONDS.start <= value < SECONDS.stop
+
+
+def seconds_error(value: SqlValue) -> SqlError:
+    """Build the error for such a value. It is a mistake in the program, so no error policy skips it."""
+    message = f"{value} is a time in seconds, but would be read as milliseconds, in early 1970"
+    advice = (
+        "Read it as a BIGINT, and write FROM_UNIXTIME(x * 1000), or CAST(x AS TIMESTAMP) if 1970 is meant"
+    )
+    return SqlError(f"{message}. {advice}", is_mistake=True)
+
+
+def checked_milliseconds(value: SqlValue) -> SqlValue:
+    """Return a value that is about to become a timestamp, or raise SqlError if it is in seconds."""
+    if is_in_seconds(value) and is_strict():
+        raise seconds_error(value)
+    return value
 
 
 def number_for(value: SqlValue, function: str) -> SqlValue:

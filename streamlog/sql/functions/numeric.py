@@ -8,6 +8,7 @@ from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_DOWN, ROU
 from typing import Any, Final
 
 from streamlog.runtime import SystemRandom
+from streamlog.sql.conversions import is_strict
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, INTEGER, SqlType, common
@@ -41,8 +42,12 @@ def _rounded(value: SqlValue, places: int | None, rounding: str) -> SqlValue:
 
 
 def _round(value: SqlValue, places: int | None = None) -> SqlValue:
-    """Round half towards positive infinity, as ksqlDB does. For example, -1.5 rounds to -1."""
-    return _rounded(value, places, ROUND_HALF_DOWN if str(value).startswith("-") else ROUND_HALF_UP)
+    """Round half towards positive infinity, as ksqlDB does. For example, -1.5 rounds to -1.
+
+    Outside ksqlDB's dialect, a DECIMAL rounds away from zero as in a CAST, so that a refund cancels its sale.
+    """
+    rounds_inwards = str(value).startswith("-") and not (isinstance(value, Decimal) and is_strict())
+    return _rounded(value, places, ROUND_HALF_DOWN if rounds_inwards else ROUND_HALF_UP)
 
 
 def round_to_double(value: SqlValue, places: int) -> SqlValue:

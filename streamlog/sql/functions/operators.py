@@ -90,6 +90,8 @@ def _ordering(compare: Callable[[SqlValue, SqlValue], Any]) -> Callable[[SqlValu
             has_date = isinstance(left, date) or isinstance(right, date)
         if not has_date and (isinstance(left, _NUMBERS) or isinstance(right, _NUMBERS)):
             return _numbers(left, right, compare, "a comparison")  # type: ignore[no-any-return]
+        if has_date and "" in (left, right):  # An empty string is a missing date.
+            return None
         value, other = (right, left) if isinstance(right, str) or isinstance(left, date) else (left, right)
         if has_date and isinstance(value, str):
             check_date_format(value)

@@ -83,8 +83,8 @@ KSQL_FORMS: Final = {
 }
 """The implementations that return ksqlDB's result where the unprefixed function returns another."""
 
-CONVERTING: Final = frozenset({*time_functions.FUNCTIONS, *binary.FUNCTIONS, "GENERATE_SERIES"})
-"""The functions that read a time, an encoding or a range. A NULL from them would hide a value, as one from CAST would."""
+CONVERTING: Final = frozenset({*time_functions.FUNCTIONS, *binary.FUNCTIONS})
+"""The functions that read a time or an encoding. A NULL from them would hide a value, as one from CAST would."""
 PARSING_FUNCTIONS: Final = frozenset(
     {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
 )

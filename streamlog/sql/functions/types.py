@@ -28,7 +28,14 @@ from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timest
 from streamlog.sql.functions.zone_marks import is_marking, without_zone
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.inference import KINDS, MIXED
-from streamlog.values.numbers import EXACT, PRECISION_MAX, digits_of, is_altered, paired_scalars
+from streamlog.values.numbers import (
+    EXACT,
+    PRECISION_MAX,
+    digits_of,
+    is_altered,
+    is_binary_error,
+    paired_scalars,
+)
 from streamlog.values.times import time_of
 
 ANY: Final = "ANY"
@@ -342,7 +349,10 @@ def changes_values(given: SqlValue, converted: SqlValue) -> bool:
 
 def is_rounded(old: SqlValue, new: SqlValue) -> bool:
     """Return whether a cast rounded or truncated a scalar. An integer always fits a DOUBLE."""
-    if type(old) is str and type(new) in (int, Decimal):
+    if type(new) is Decimal and type(old) in (str, float, Decimal):
+        number = Decimal(str(old).strip())
+        return number != new and not is_binary_error(number, new)
+    if type(old) is str and type(new) is int:
         return bool(Decimal(old.strip()) != new)
     if type(old) is datetime and type(new) is date:
         return old.time() != time()

@@ -21,6 +21,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
 from streamlog.sql.conversions import CHANGED, report_nulls
 from streamlog.sql.formats.column_decoders import from_number
+from streamlog.sql.functions.fitting import is_in_seconds, seconds_error
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
 from streamlog.sql.functions.zone_marks import marking_zones, with_zones
@@ -104,12 +105,12 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
             made.width,
             f"{made.name} has the columns {', '.join(types)}; name each at most once",
         )
-    may_round = entry is not None and context.planner.is_ksqldb(entry)
+    is_ksqldb = entry is not None and context.planner.is_ksqldb(entry)
     encode, keys = target.encoder(), target.keys.names
     records = []
     for parameters, row in product(batch, made.rows):
         with marking_zones():
-            values, timestamp = _row(text, target, names, row, parameters, may_round)
+            values, timestamp = _row(text, target, names, row, parameters, is_ksqldb)
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
@@ -140,12 +141,12 @@ def _row(
     names: Sequence[str | None],
     row: Sequence[syntax.Expression],
     parameters: Parameters,
-    may_round: bool,
+    is_ksqldb: bool,
 ) -> tuple[dict[str, Any], int | None]:
     """Return the values of a literal row in the types of their columns, and its timestamp if it has one.
 
     Raises:
-        SqlError: A value does not fit its column, or would be rounded although `may_round` is false.
+        SqlError: A value does not fit its column, or would be changed outside ksqlDB's dialect.
     """
     types = target.types
     if len(row) != len(names):
@@ -162,8 +163,10 @@ def _row(
             ANY,
         ):  # pandas uses NaN for a missing value of any type.
             found = None
-        if isinstance(found, float) and not may_round and changes_values(found, cast(found, type)):
+        if isinstance(found, float) and not is_ksqldb and changes_values(found, cast(found, type)):
             found = float(f"{found:.{FLOAT_DIGITS}g}")  # 0.29 * 100 is 29, apart from its binary error.
+        if type.name == "TIMESTAMP" and name != "rowtime" and not is_ksqldb and is_in_seconds(found):
+            raise seconds_error(found)
         values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
         if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
             timestamp = _time_ms(found)
@@ -176,7 +179,7 @@ def _row(
                 f"{name} is {type}, and this value cannot be cast to it: {found!r:.80}",
             )
         if name != "rowtime" and changes_values(found, values[name]):
-            if not may_round:
+            if not is_ksqldb:
                 message = (
                     f"{name} is {type}, so {found!r:.80} would be rounded or truncated; CAST it to allow that"
                 )

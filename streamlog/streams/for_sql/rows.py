@@ -5,6 +5,7 @@ from streamlog.streams.rows.batch import RowBatch, has_none, running_max, types_
 from streamlog.streams.rows.copies import copied, read_only
 from streamlog.streams.rows.event_time import (
     LAST_MS,
+    SECONDS,
     EventTimes,
     TimeRule,
     as_local,

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""
-_SECONDS: Final = range(1_000_000_000, 4_000_000_000)
+SECONDS: Final = range(1_000_000_000, 4_000_000_000)
 """The years 2001 to 2096 in seconds, which as milliseconds are a few weeks of early 1970."""
 _ends_with_zone: Final = re.compile(r".*:\d\d[.,\d]* ?(Z|[-+][\d:]+)").fullmatch
 _ALLOWED: Final = "milliseconds since the epoch, an ISO 8601 string or a datetime"
@@ -157,11 +157,11 @@ def format_time(time_ms: int) -> str:
 
 def first_in_seconds(given: Sequence[object], times: Sequence[int | None]) -> int | None:
     """Return the index of the first number that is a time in seconds. `times` has the values as milliseconds."""
-    if not times or (not has_none(times) and min(times) >= _SECONDS.stop):  # type: ignore[type-var,operator]
+    if not times or (not has_none(times) and min(times) >= SECONDS.stop):  # type: ignore[type-var,operator]
         return None
     pairs = enumerate(zip(given, times, strict=True))
     return next(
-        (at for at, (value, ms) in pairs if ms and ms in _SECONDS and not isinstance(value, (str, date))),
+        (at for at, (value, ms) in pairs if ms and ms in SECONDS and not isinstance(value, (str, date))),
         None,
     )
 

@@ -10,6 +10,7 @@ from streamlog.client.active_runs import ActiveRun
 from streamlog.client.cluster_core import backend_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.internals import runs_of
+from streamlog.client.services.sql_exports import sql_export
 from streamlog.client.stalled_reads import StalledRead
 from streamlog.errors import (
     CommitFailedError,
@@ -20,6 +21,7 @@ from streamlog.errors import (
 )
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime.hooks.signals import stopped_by_signals
+from streamlog.streams.rows.topology import SourceNode
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.flow import publish_error
 from streamlog.streams.running.run_state import close_engine, open_engine
@@ -150,6 +152,13 @@ def release_results(engine: Engine) -> None:
         engine.expect_no_more_input(False)
 
 
+def run_feeding_queries(program: RunnableProgram, stop_at_end: bool) -> None:
+    """Run the persistent queries that write an application's inputs, which would otherwise be out of date."""
+    inputs = [node.topic for node in program.topology.nodes if isinstance(node, SourceNode) and node.topic]
+    if program.hooks.kind == "application" and (sql := sql_export(program.cluster, inputs)) is not None:
+        sql.catch_up() if stop_at_end else sql.start_queries()
+
+
 class ThreadedRun:
     """A run in a thread that the caller provides. It can be stopped at any time, even before it starts."""
 
@@ -158,6 +167,7 @@ class ThreadedRun:
         self._is_stopped = False
 
     def run(self) -> None:
+        run_feeding_queries(self._program, self._stop_at_end)
         engine = open_engine(self._program)
         if self._is_stopped and not engine.is_running:
             close_engine(self._program)

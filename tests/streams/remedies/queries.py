@@ -592,6 +592,14 @@ def failed_function(shop):
     assert [row[0] for row in rows] == [None] * len(shop.sales)
 
 
+@follows("was created without a column list")
+def insert_without_columns(shop):
+    shop.sql("CREATE STREAM copy WITH (kafka_topic='sales')")
+    shop.error(shop.sql, "INSERT INTO copy VALUES (1)")
+    shop.sql("CREATE OR REPLACE STREAM copy (n INT); INSERT INTO copy VALUES (1)")
+    assert shop.sql("SELECT COUNT(*) FROM copy")[0][0] == len(shop.sales) + 1
+
+
 @follows("To omit such records, create a stream without `timestamp`")
 def record_without_a_time(shop):
     send(shop.cluster, "timed", [("a", {"at": START}), ("b", {"at": None})])
