@@ -87,11 +87,11 @@ def test_expressions_get_the_type_and_functions_get_the_string(cluster):
     def build(app):
         sales = app.stream("sales", value="json")
         sales.filter(col.t > 10).peek(seen.append).map(col.t * 2).peek(seen.append)
-        sales.filter(col.t == "9.50").group_by(col.t).aggregate("texts", last(col.t))
+        sales.filter(col.t == "9.50").group_by(col.t).aggregate("strings", last(col.t))
         sales.group_by(lambda _: "all").aggregate("matches", sum_(col.t == "9.50"))
 
     app = run(cluster, build)
-    assert dict(app.store("texts").items()) == {"9.50": "9.50"} and app.store("matches")["all"] == 1
+    assert dict(app.store("strings").items()) == {"9.50": "9.50"} and app.store("matches")["all"] == 1
     assert seen == [{"k": "b", "t": "10.25"}, Decimal("20.50")]
 
 

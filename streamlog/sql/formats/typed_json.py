@@ -14,11 +14,9 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
-from streamlog.sql.functions.timestamps import of_ms
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import Column
-from streamlog.streams.for_sql.rows import SECONDS
 from streamlog.values.numbers import EXACT
 
 _KINDS: Final = {
@@ -30,8 +28,6 @@ _KINDS: Final = {
     "TIMESTAMP": "t",
     "DECIMAL": "n",
 }
-_SECONDS_START: Final = of_ms(SECONDS.start)
-_SECONDS_END: Final = of_ms(SECONDS.stop)
 _typed_fields: Any = getattr(speedups, "typed_fields", None)
 _decode: Final = msgspec.json.Decoder().decode
 
@@ -51,22 +47,11 @@ def typed_columns(
     kinds = "".join([_KINDS[types[name].name] for name in names]).encode()
     kinds = kinds.replace(b"t", b"z") if is_marking.get() else kinds
     columns: list[Any] | None = _typed_fields(values, tuple(names), kinds, _decode)
-    if columns is not None and any(
-        types[name].name == "TIMESTAMP" and _may_have_seconds(column)
-        for name, column in zip(names, columns, strict=True)
-    ):
-        return None
     if columns is None or b"n" not in kinds:
         return columns
     pairs = zip(columns, map(types.__getitem__, names), strict=True)
     columns = [_decimals(column, type) if type.name == "DECIMAL" else column for column, type in pairs]
     return None if None in columns else columns
-
-
-def _may_have_seconds(times: Column) -> bool:
-    """Return whether a timestamp may have been a number of seconds, which only the reference rejects."""
-    has_early = min(filter(None, times), default=_SECONDS_END) < _SECONDS_END
-    return has_early and any(_SECONDS_START <= time < _SECONDS_END for time in filter(None, times))
 
 
 def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:

@@ -28,10 +28,11 @@ from streamlog.sql.formats.column_decoders import (
     strings,
 )
 from streamlog.sql.formats.typed_json import typed_columns
-from streamlog.sql.functions.timestamps import to_timestamp
+from streamlog.sql.functions.timestamps import of_ms, to_timestamp
 from streamlog.sql.functions.types import NESTED, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column
+from streamlog.streams.for_sql.rows import SECONDS
 
 if TYPE_CHECKING:
     from streamlog.client.reading.topic_types import TopicTypes
@@ -43,6 +44,7 @@ NATIVE_KINDS: Final = {
     "timestamptz": "timestamp", "binary": "bytes",
 }  # fmt: skip
 """The types of database columns that JSON cannot express fully, and their kinds after conversion."""
+_SECONDS_END: Final = of_ms(SECONDS.stop)
 _json_fields = getattr(speedups, "json_fields", None)
 _decode: Final = msgspec.json.Decoder().decode
 
@@ -128,7 +130,10 @@ class JsonValues(ValueDecoder):
         has_cells = not all(header.is_native for header in types)
         if self._is_declared and not has_cells:
             typed = typed_columns(values, names, self.columns)
-            if typed is not None:
+            if typed is not None and not any(
+                self.columns[name].name == "TIMESTAMP" and _may_have_seconds(column)
+                for name, column in zip(names, typed, strict=True)
+            ):
                 return typed
         exact = [
             name
@@ -173,6 +178,11 @@ class JsonValues(ValueDecoder):
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         return _valid(values, json_values(values), report)
+
+
+def _may_have_seconds(times: Column) -> bool:
+    """Return whether a timestamp may have been a number of seconds, which the fast path does not reject."""
+    return min(filter(None, times), default=_SECONDS_END) < _SECONDS_END
 
 
 def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -> list[Any]:

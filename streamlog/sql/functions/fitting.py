@@ -49,7 +49,7 @@ def reject_value(user: str, value: SqlValue, problem: str, advice: str = TRY_CAS
 
 def is_in_seconds(value: SqlValue) -> bool:
     """Return whether a value is a number that is a recent time in seconds, and early 1970 in milliseconds."""
-    return type(value) in (int, float, Decimal) and SECONDS.start <= value < SECONDS.stop
+    return type(value) in (int, float, Decimal) and value == value and SECONDS.start <= value < SECONDS.stop
 
 
 def seconds_error(value: SqlValue) -> SqlError:

@@ -154,8 +154,8 @@ def _report_invalid(name: str, values: Sequence[Any]) -> None:
     shown = values[0] if len(values) == 1 else values
     if name in CONVERTING and is_strict():
         operands = values[1:] if name in time_functions.TAKE_UNITS else values
-        texts = (value for value in operands if isinstance(value, (str, bytes)))
-        reject(f"{name}(...)", 1, shown, locate(next(texts, operands[-1])), "cannot be converted", TRY_CALL)
+        encoded = (value for value in operands if isinstance(value, (str, bytes)))
+        reject(f"{name}(...)", 1, shown, locate(next(encoded, operands[-1])), "cannot be converted", TRY_CALL)
     report_nulls(f"{name}(...)", 1, shown)
 
 
