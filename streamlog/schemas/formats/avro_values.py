@@ -7,7 +7,9 @@ the branch of each union, which they pass on as a `(name, value)` tuple.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import ChainMap
+from collections.abc import Callable, Mapping, MutableMapping
+from copy import copy
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Context, Decimal
 from enum import Enum
@@ -249,10 +251,19 @@ class Checkers:
 
     def __init__(self, named: Named) -> None:
         self._named = named
-        self._records: dict[str, Convert] = {}
+        self._records: MutableMapping[str, Convert] = {}
 
     def of(self, node: Any) -> Convert:
         """Return a function that converts a value for fastavro, or raises Misfit."""
+        # A record's checker is registered before it has its fields. Another thread that used it then would write
+        # the defaults instead of the values, so a copy builds the checkers, and they are shared once they are complete.
+        builder, built = copy(self), dict[str, Convert]()
+        builder._records = ChainMap(built, self._records)
+        check = builder._of(node)
+        self._records.update(built)
+        return check
+
+    def _of(self, node: Any) -> Convert:
         if isinstance(node, list):
             return self._union(node)
         definition = definition_of(node, self._named)
@@ -260,9 +271,9 @@ class Checkers:
         if kind == "record":
             return self._records.get(node) or self._record(definition)
         if kind == "array":
-            return _array(self.of(definition["items"]))
+            return _array(self._of(definition["items"]))
         if kind == "map":
-            return _map(self.of(definition["values"]))
+            return _map(self._of(definition["values"]))
         return _enum(definition["symbols"]) if kind == "enum" else self._scalar(definition)
 
     def _scalar(self, definition: dict[str, Any]) -> Convert:
@@ -289,7 +300,7 @@ class Checkers:
             return checked
 
         self._records[definition["name"]] = check  # before its fields, which may refer to it
-        fields += [(field["name"], self.of(field["type"])) for field in definition["fields"]]
+        fields += [(field["name"], self._of(field["type"])) for field in definition["fields"]]
         return check
 
     def _completed(self, definition: dict[str, Any], value: dict[str, Any]) -> dict[str, Any]:
@@ -345,7 +356,7 @@ class Checkers:
             definition = definition_of(node, self._named)
             return {"double": 2, "float": 3}.get(definition["type"], "logicalType" in definition)
 
-        branches = {branch_name(node): self.of(node) for node in sorted(nodes, key=preference)}
+        branches = {branch_name(node): self._of(node) for node in sorted(nodes, key=preference)}
         is_nullable = "null" in branches
         others = [(name, check) for name, check in branches.items() if name != "null"]
         by_class = {name.rpartition(".")[2]: name for name in branches if name in self._named}
