@@ -107,6 +107,15 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def isolate_nested_pytest(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Give the pytest subprocesses of tests their own temporary root.
+
+    pytest ends by deleting the directories of older runs in its root. For a whole suite, that takes over a minute.
+    """
+    os.environ["PYTEST_DEBUG_TEMPROOT"] = str(tmp_path_factory.mktemp("nested"))
+
+
 @pytest.fixture(scope="module", autouse=True)
 def collect_garbage_before_module() -> None:
     """Run the previous module's finalizers, and freeze the surviving objects.
