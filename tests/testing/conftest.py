@@ -32,6 +32,15 @@ class KeepModules:
 
 
 @pytest.fixture
+def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
+    """Hypothesis exempts itself from assertion rewriting, so a second run in this process would warn about it."""
+    monkeypatch.setenv(
+        "PYTEST_ADDOPTS", "-W 'ignore:Module already imported so cannot be rewritten; hypothesis'"
+    )
+    return pytester
+
+
+@pytest.fixture
 def kept() -> Iterator[KeepModules]:
     kept = KeepModules()
     yield kept
