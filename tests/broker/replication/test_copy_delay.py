@@ -72,14 +72,10 @@ def test_client_that_needs_the_records_ends_the_delay(no_timer, cluster, ending,
     until(lambda: min(end_offsets(cluster)) >= end_offset)
 
 
-def test_waiting_in_a_test_ends_the_delay(no_timer, monkeypatch):
-    monkeypatch.setattr(copy_delay, "GAP_US_MAX", 60_000_000)
-    with streamlog.open(":memory:", brokers=3) as cluster:
-        cluster.create_topic("trips", replication_factor=3)
-        send_series(cluster)
-        assert end_offsets(cluster)[1] < RECORDS
-        wait_for_followers(cluster, ["trips"])  # as `settle` and the assertions do
-        assert end_offsets(cluster) == [RECORDS] * 3
+def test_waiting_in_a_test_ends_the_delay(no_timer, cluster):
+    end_offset = delay_series(cluster)
+    wait_for_followers(cluster, ["trips"])  # as `settle` and the assertions do
+    assert end_offsets(cluster) == [end_offset] * 3
 
 
 def test_read_returns_the_delayed_records_after_one_commit_of_each_follower(no_timer, cluster):
@@ -94,7 +90,9 @@ def test_read_returns_the_delayed_records_after_one_commit_of_each_follower(no_t
 
 def test_read_in_the_owner_of_a_shared_directory_ends_the_delay(no_timer, tmp_path, monkeypatch):
     monkeypatch.setattr(copy_delay, "GAP_US_MAX", 60_000_000)
-    with streamlog.open(tmp_path / "data", brokers=3, sync="off", shared=True) as cluster:
+    # On the real clock, a follower's periodic fetch would also end the delay.
+    timeouts = {"replica_fetch_wait_max_ms": 600_000, "replica_lag_time_max_ms": 1_200_000}
+    with streamlog.open(tmp_path / "data", brokers=3, sync="off", shared=True, **timeouts) as cluster:
         trips = cluster.create_topic("trips", replication_factor=3)
         send_series(cluster)
         assert end_offsets(cluster)[1] < RECORDS
