@@ -23,7 +23,10 @@ from streamlog.client.record_serdes import (
 from streamlog.errors import DeserializationError, SerializationError
 from streamlog.record import Headers, Record
 from streamlog.runtime.nonblocking import check_may_block
+from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.identity import identity
+from streamlog.values.shapes import TypeShape
+from streamlog.values.spellings import json_identity
 
 if TYPE_CHECKING:
     from streamlog.client.handles import Formats
@@ -90,6 +93,7 @@ class RecordDecoder:
         is_int = isinstance(codec, serde.TypedSerde) and codec.format == "text" and codec.of_type is int
         self._plain_class = str if codec is serde.STR else int if is_int else None
         """The class of the keys whose canonical form is their text."""
+        self._inexact_shape = _inexact_shape(codec)
         self._batch = BatchDecoder(formats.key, formats.value)
         self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
@@ -160,11 +164,20 @@ class RecordDecoder:
                 return identity(key)  # 1.5 equals 1.50, although they are serialized differently
             if isinstance(key, datetime) and key.tzinfo is not None:
                 key = key.astimezone(UTC)
-            return serde.to_bytes(self._serialize(self.topic, key, None, None)[0], "key")
+            written = serde.to_bytes(self._serialize(self.topic, key, None, None)[0], "key")
+            return json_identity(written, self._inexact_shape) if written and self._inexact_shape else written
         except DeserializationError:
             return None
         except SerializationError:  # a custom serde need not accept what it returns
             return data
+
+
+def _inexact_shape(codec: serde.Serde[Any]) -> TypeShape | None:
+    """Return the shape of a class of JSON keys that has decimals or times, whose equal values have several texts."""
+    if not isinstance(codec, serde.TypedSerde) or codec.format != "json":
+        return None
+    shape = encoding_of_type(codec.format, codec.of_type or Any).shape
+    return shape if shape.kind == "record" and shape.contains("decimal", "timestamp") else None
 
 
 def _unreadable(record: Record, error: DeserializationError, remedy: str) -> DeserializationError:

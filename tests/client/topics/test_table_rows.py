@@ -9,6 +9,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID
 
+import pydantic
 import pytest
 
 import streamlog
@@ -176,6 +177,40 @@ def test_keys_are_compared_by_value(cluster, key, stored):
         raw.write(None, key=stored, timestamp=3)
         table.write(2, key=key)
         assert table.get(key) == 2 and list(cluster.sql("SELECT value FROM t")) == [(2,)]
+
+
+@dataclass(frozen=True)
+class Fare:
+    price: Decimal
+    at: datetime
+
+
+class FareModel(pydantic.BaseModel, frozen=True):
+    price: Decimal
+    at: datetime
+
+
+@pytest.mark.parametrize("cls", [Fare, FareModel])
+@pytest.mark.parametrize(
+    ("price", "at", "is_equal"),
+    [
+        ("9.5", "2026-01-05T12:00:00Z", True),
+        ("9.50", "2026-01-05T14:00:00+02:00", True),
+        ("9.51", "2026-01-05T12:00:00Z", False),
+        ("9.50", "2026-01-05T12:00:00+02:00", False),
+        ("9.50", "2026-01-05T12:00:00", False),
+    ],
+)
+def test_decimals_and_times_in_a_key_are_compared_by_value(cluster, price, at, is_equal, cls):
+    stored = cls(price=Decimal("9.50"), at=NOON)
+    key = cls(price=Decimal(price), at=datetime.fromisoformat(at))
+    table = declare(cluster, cls)
+    table.write(1, key=stored, timestamp=1)
+    assert table.get(key) == (1 if is_equal else None)
+    assert [record.value for record in table.read(key=key)] == [1] * is_equal
+    table.write(2, key=key, timestamp=2)
+    assert len(table.items()) == (1 if is_equal else 2)
+    assert dict(table.items()) == ({key: 2} if is_equal else {stored: 1, key: 2})
 
 
 @pytest.mark.parametrize("id_in", ["prefix", "header"])
