@@ -173,7 +173,7 @@ class RecordDecoder:
 
 
 def _inexact_shape(codec: serde.Serde[Any]) -> TypeShape | None:
-    """Return the shape of a class of JSON keys that has decimals or times, whose equal values have several texts."""
+    """Return the shape of a class of JSON keys that has decimals or times, which can be spelled in several ways."""
     if not isinstance(codec, serde.TypedSerde) or codec.format != "json":
         return None
     shape = encoding_of_type(codec.format, codec.of_type or Any).shape
