@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from streamlog.values.accepted_types import Accepted, Types, implied_by, with_tag
 from streamlog.values.calendars import Calendar
+from streamlog.values.inexact_parts import InexactPart, inexact_parts
 from streamlog.values.shapes import ANY, Field, TypeShape
 from streamlog.values.written_shapes import WrittenShapes
 
@@ -59,6 +60,8 @@ class Encoding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The data that one writer's class reads; see `accepted_types`. Read it through `types`."""
     field_order: tuple[str, ...] = ()
     """The order of the fields in a table's JSON keys, if they had another one than the class before its declaration."""
+    inexact_parts: tuple[InexactPart, ...] = ()
+    """The parts of a declared table's JSON keys that are compared by value. Only `merged` sets them."""
 
     def __str__(self) -> str:
         is_implied = self.shape.kind in ("any", "record") or self.format == "int64" or self.outline() == TEXT
@@ -141,6 +144,9 @@ def merged(descriptions: Sequence[Description]) -> Description:
     kinds = {description.kind for description in descriptions} - {None}
     sources = {description.source for description in descriptions} - {""}
     key = _common_encoding(description.key for description in descriptions)
+    if key is not None and key.format == "json" and is_declared and TABLE in kinds:
+        declared = [own.key.types for own in descriptions if own.key and own.is_declared]
+        key = replace(key, inexact_parts=inexact_parts(declared))
     key_columns = {description.key_columns for description in descriptions if description.source}
     return Description(
         key,

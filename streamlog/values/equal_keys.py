@@ -17,8 +17,9 @@ from uuid import UUID
 import msgspec
 
 from streamlog.values.descriptions import Encoding
-from streamlog.values.identity import identity
+from streamlog.values.inexact_parts import InexactPart, Step
 from streamlog.values.keys import KEY_ENCODER, text_of, value_of
+from streamlog.values.numbers import trimmed
 
 Keys = Sequence[bytes | None]
 Identities = Callable[[Keys], Keys]
@@ -31,7 +32,11 @@ _TEXT_KEYS: Final[dict[str, tuple[Callable[[str], object], bytes]]] = {
     "date": (date.fromisoformat, rb"\d{4}-\d\d-\d\d"),
 }
 """The parser of each type of text, and the pattern of the spelling that `Topic.write` stores."""
-_JSON_TYPES: Final[dict[str, type]] = {"decimal": Decimal, "timestamp": datetime, "double": float}
+_PART_DECODERS: Final[dict[str, Callable[[bytes], object]]] = {
+    "decimal": msgspec.json.Decoder(Decimal).decode,
+    "timestamp": msgspec.json.Decoder(datetime).decode,
+    "double": msgspec.json.Decoder(float).decode,
+}
 _decode_json: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(text.encode())).decode
 
 
@@ -45,9 +50,12 @@ def key_identities(encoding: Encoding | None) -> Identities | None:
         return partial(_of_text_keys, parse, re.compile(plain).fullmatch)
     if encoding.format != "json":
         return None
-    if kind in _JSON_TYPES:
-        return partial(_of_all, partial(_of_scalar, msgspec.json.Decoder(_JSON_TYPES[kind]).decode))
-    return partial(_of_all, lambda key: KEY_ENCODER.encode(_decode_json(key)))
+    return json_identities((InexactPart(kind),) if kind in _PART_DECODERS else encoding.inexact_parts)
+
+
+def json_identities(parts: Sequence[InexactPart]) -> Identities:
+    """Return the function that identifies JSON keys. The identities are JSON with the same values."""
+    return partial(_of_all, partial(_of_json, parts))
 
 
 def as_stored(keys: Keys) -> Keys:
@@ -83,9 +91,31 @@ def _of_text(parse: Callable[[str], object], key: bytes) -> bytes:
     return str(parse(text)).encode()
 
 
-def _of_scalar(decode: Callable[[bytes], Any], key: bytes) -> bytes:
-    value = decode(key)
-    if isinstance(value, Decimal):
-        return identity(value) if value.is_finite() else key
-    is_aware = isinstance(value, datetime) and value.tzinfo is not None
-    return KEY_ENCODER.encode(value.astimezone(UTC) if is_aware else value)
+def _of_json(parts: Sequence[InexactPart], key: bytes) -> bytes:
+    value = _decode_json(key)
+    for part in parts:
+        value = _respelled(value, part.path, part.kind)
+    return KEY_ENCODER.encode(value)
+
+
+def _respelled(value: Any, path: tuple[Step, ...], kind: str) -> Any:
+    """Give the part of a JSON value at a path its one spelling. Arrays and objects are changed in place."""
+    if not path:
+        return _respelled_scalar(value, kind)
+    if isinstance(value, (dict, list)):
+        places: Any = value if isinstance(value, dict) else range(len(value))
+        if (step := path[0]) is not None:
+            places = [step] if step in places else ()
+        for place in places:
+            value[place] = _respelled(value[place], path[1:], kind)
+    return value
+
+
+def _respelled_scalar(value: Any, kind: str) -> Any:
+    try:
+        decoded = _PART_DECODERS[kind](KEY_ENCODER.encode(value))
+        if isinstance(decoded, datetime) and decoded.tzinfo is not None:
+            return decoded.astimezone(UTC)
+    except _UNREADABLE:
+        return value
+    return trimmed(decoded) if isinstance(decoded, Decimal) else decoded

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-import msgspec
-
 from streamlog.values.class_fields import DATACLASS_WITH_PSEUDO_FIELDS, declared_fields
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT, PRECISION_MAX, trimmed
@@ -85,37 +83,16 @@ def _numbers_as(value: Any, shape: TypeShape, keeps_scales: bool) -> Any:
 
 def with_times(value: Any, shape: TypeShape, spell: Callable[[re.Match[str]], str]) -> Any:
     """Respell the RFC 3339 timestamps in a JSON value. The groups are the seconds, the fraction and the zone."""
-
-    def respell(text: str) -> str:
-        return spell(match) if (match := _TIMESTAMP.fullmatch(text)) else text
-
-    return _with_strings(value, shape, "timestamp", respell)
-
-
-def json_identity(key: bytes, shape: TypeShape) -> bytes:
-    """Return the same bytes for valid JSON keys that differ only in the scales of decimals and the zones of times."""
-    in_one_zone = with_times(msgspec.json.decode(key), shape, time_in_style)
-    return identity(_with_strings(in_one_zone, shape, "decimal", _decimal_or_text))
-
-
-def _decimal_or_text(text: str) -> Decimal | str:
-    try:
-        return Decimal(text)
-    except ArithmeticError:  # a model's own serializer can write anything
-        return text
-
-
-def _with_strings(value: Any, shape: TypeShape, kind: str, convert: Callable[[str], Any]) -> Any:
-    """Convert the strings in a JSON value whose shape has this kind."""
     if isinstance(value, dict):
         shapes = {field.name: field.shape for field in shape.fields}
         return {
-            name: _with_strings(item, shape.element or shapes.get(name, ANY), kind, convert)
+            name: with_times(item, shape.element or shapes.get(name, ANY), spell)
             for name, item in value.items()
         }
     if isinstance(value, list):
-        return [_with_strings(item, shape.element or ANY, kind, convert) for item in value]
-    return convert(value) if shape.kind == kind and isinstance(value, str) else value
+        return [with_times(item, shape.element or ANY, spell) for item in value]
+    match = shape.kind == "timestamp" and isinstance(value, str) and _TIMESTAMP.fullmatch(value)
+    return spell(match) if match else value
 
 
 def time_in_style(match: re.Match[str], zone: str = "Z", digits: int = 0) -> str:

@@ -55,10 +55,6 @@ def test_spellings_of_a_key_are_one_row(cluster, key, stored, is_last):
     assert rows(cluster, "SELECT value FROM t") == [(2,)]
     for _ in range(0 if isinstance(key, Seat) else 3):
         assert rows(cluster, "SELECT value FROM t WHERE key = ?", key) == [(2,)]
-    if isinstance(
-        key, Decimal
-    ):  # The keys of a persistent query keep the digits of a decimal without a scale.
-        return
     cluster.sql("CREATE TABLE total AS SELECT SUM(value) AS n, COUNT(*) AS size FROM t")
     assert rows(cluster, "SELECT n, size FROM total") == [(2, 1)]
     table.write(None, key=key, timestamp=now_ms + 3)

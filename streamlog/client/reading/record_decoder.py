@@ -12,6 +12,7 @@ from uuid import UUID
 
 from streamlog.client import serde
 from streamlog.client.batch_decoder import BatchDecoder
+from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.key_forms import ALL_EXACT, INTEGER_KEYS, UUID_KEYS, KeyForms
 from streamlog.client.reading.latest import selected, selected_records
 from streamlog.client.record_serdes import (
@@ -23,10 +24,9 @@ from streamlog.client.record_serdes import (
 from streamlog.errors import DeserializationError, SerializationError
 from streamlog.record import Headers, Record
 from streamlog.runtime.nonblocking import check_may_block
-from streamlog.values.class_shapes import encoding_of_type
+from streamlog.values.equal_keys import Identities, json_identities
 from streamlog.values.identity import identity
-from streamlog.values.shapes import TypeShape
-from streamlog.values.spellings import json_identity
+from streamlog.values.inexact_parts import inexact_parts
 
 if TYPE_CHECKING:
     from streamlog.client.handles import Formats
@@ -93,7 +93,7 @@ class RecordDecoder:
         is_int = isinstance(codec, serde.TypedSerde) and codec.format == "text" and codec.of_type is int
         self._plain_class = str if codec is serde.STR else int if is_int else None
         """The class of the keys whose canonical form is their text."""
-        self._inexact_shape = _inexact_shape(codec)
+        self._identities = _inexact_identities(codec)
         self._batch = BatchDecoder(formats.key, formats.value)
         self._key_of = record_deserializer(bound_deserializer(formats.key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(formats.value, "value", cluster), "value")
@@ -160,24 +160,24 @@ class RecordDecoder:
             check_may_block()
         try:
             key = self._key_of(Record(self.topic, key=data, headers=headers))
-            if isinstance(key, (Decimal, tuple)) and isinstance(self.formats.key, serde.TypedSerde):
+            is_typed = isinstance(self.formats.key, serde.TypedSerde)
+            if is_typed and isinstance(key, (Decimal, tuple)) and self._identities is None:
                 return identity(key)  # 1.5 equals 1.50, although they are serialized differently
             if isinstance(key, datetime) and key.tzinfo is not None:
                 key = key.astimezone(UTC)
             written = serde.to_bytes(self._serialize(self.topic, key, None, None)[0], "key")
-            return json_identity(written, self._inexact_shape) if written and self._inexact_shape else written
+            return written if self._identities is None else self._identities([written])[0]
         except DeserializationError:
             return None
         except SerializationError:  # a custom serde need not accept what it returns
             return data
 
 
-def _inexact_shape(codec: serde.Serde[Any]) -> TypeShape | None:
-    """Return the shape of a class of JSON keys that has decimals or times, which can be spelled in several ways."""
-    if not isinstance(codec, serde.TypedSerde) or codec.format != "json":
-        return None
-    shape = encoding_of_type(codec.format, codec.of_type or Any).shape
-    return shape if shape.kind == "record" and shape.contains("decimal", "timestamp") else None
+def _inexact_identities(codec: serde.Serde[Any]) -> Identities | None:
+    """Return the comparison that SQL and compaction use, if the keys contain decimals, timestamps or floats."""
+    encoding = encoding_of(codec)
+    parts = inexact_parts([encoding.types]) if encoding.format == "json" else ()
+    return json_identities(parts) if parts else None
 
 
 def _unreadable(record: Record, error: DeserializationError, remedy: str) -> DeserializationError:

@@ -34,8 +34,12 @@ KEYS = [
     (datetime, b'"2026-01-05T14:00:00+02:00"', b'"2026-01-05T12:00:00Z"', True),
     (datetime, b'"2026-01-05T12:00:00"', b'"2026-01-05T12:00:00Z"', False),
     (Seat, b'{"row": 1, "price": "1.5"}', b'{"price":"1.5","row":1}', True),
-    (Seat, b'{"price":"1.50","row":1}', b'{"price":"1.5","row":1}', False),
+    (Seat, b'{"price":"1.50","row":1}', b'{"price":"1.5","row":1}', True),
+    (Seat, b'{"price":1.50,"row":1}', b'{"price":"1.5","row":1}', True),
+    (Seat, b'{"price":"x","row":1}', b'{"price":"y","row":1}', False),
+    (Seat, b'["1.50"]', b'["1.5"]', False),
     (Seat, b'{"price":"1.5","row":1}', b'{"price":"1.5","row":true}', False),
+    (tuple[str, Decimal], b'["1.50","1"]', b'["1.5","1"]', False),
     (str, b"042", b"42", False),
     (str, b'"a"', b"a", False),
 ]

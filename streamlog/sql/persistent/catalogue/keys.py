@@ -40,6 +40,7 @@ from streamlog.sql.formats.column_decoders import (
 )
 from streamlog.sql.formats.object_keys import has_objects, unwrapped
 from streamlog.sql.formats.value_formats import cells_of
+from streamlog.sql.functions.identity import WHOLE_MAX
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import ANY, BIGINT, NESTED, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
@@ -224,7 +225,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
     ) -> list[bytes | None]:
         """Encode keys in another format, keeping their windows. Malformed keys remain unchanged.
 
-        With `trims`, the decimals of a column without a scale lose their trailing zeros.
+        With `trims`, the numbers get the spelling of `trimmed_keys`.
         """
         parts = [
             (key, b"", b"") if key is None or self.window_ms is None else key.rpartition(b"@") for key in keys
@@ -232,9 +233,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
         columns = self._decode([key for key, _, _ in parts])
         if trims:
             pairs = zip(columns, self.columns, strict=True)
-            columns = [
-                trimmed(list(column)) if has_any_scale(type) else column for column, (_, type) in pairs
-            ]
+            columns = [trimmed_keys(column, type) for column, (_, type) in pairs]
         rows = zip(*columns, strict=True)
         return [
             key if new is None or row.count(None) == len(row) else new + separator + window
@@ -266,6 +265,25 @@ class KeyLayout(msgspec.Struct, frozen=True):
 def has_any_scale(type: SqlType) -> bool:
     """Return whether equal values of a type can differ in their trailing zeros, as 7.5 and 7.50 do."""
     return type.name == "DECIMAL" and type.scale is None
+
+
+def trimmed_keys(column: Column, type: SqlType) -> list[SqlValue]:
+    """Give equal keys one spelling. Decimals without a scale, and floats in nested values, lose trailing zeros."""
+    if type.name in NESTED:
+        return [_trimmed_part(value, type) for value in column]
+    values = list(column)
+    return trimmed(values) if has_any_scale(type) else values
+
+
+def _trimmed_part(value: Any, type: SqlType | None) -> Any:
+    if type is None or not type.contains("DECIMAL"):
+        return trimmed(value, WHOLE_MAX)
+    if isinstance(value, list):
+        return [_trimmed_part(part, type.element) for part in value]
+    if isinstance(value, dict):
+        fields = dict(type.fields)
+        return {name: _trimmed_part(part, type.element or fields.get(name)) for name, part in value.items()}
+    return trimmed(value) if type.scale is None else value
 
 
 def _line(row: Sequence[SqlValue], delimiter: str) -> bytes:

@@ -28,7 +28,7 @@ from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
-from streamlog.sql.persistent.catalogue.keys import KeyLayout, has_any_scale, stored
+from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored, trimmed_keys
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.json_rows import JsonRows
@@ -38,7 +38,7 @@ from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.for_sql.programs import ALL, Node, SourceNode, plain_name
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
 from streamlog.streams.for_sql.steps import LookupRule, batches
-from streamlog.values.numbers import trimmed
+from streamlog.values.equal_keys import as_stored
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -279,6 +279,7 @@ def flow_of(
     partitions: int | None = None,
     key: str | None = None,
     has_key: bool | None = None,
+    ignores_key: bool = False,
 ) -> RowFlow:
     """Build the flow of rows for one source.
 
@@ -290,6 +291,8 @@ def flow_of(
         partitions: The partition count to repartition to, if any.
         key: The query's name for the key column. It is given only for the sources of a join.
         has_key: Selects the records with a key, or those without one.
+        ignores_key: Whether the keys only tell a table's rows apart. The decimals and times in a tuple are strings in
+            SQL, so they get one spelling only if no join or result can see them.
     """
     source = side.source
     not_in_values = [name for name, own in columns.items() if not source.are_fields([own])]
@@ -319,9 +322,7 @@ def flow_of(
     trims = key is not None and not side.key_forms.is_earlier  # as for the keys that a join computes
     if rewrites_keys:
         stream = stream.process(
-            _under_plain_key(
-                side.key_type, side.keys.format == "KAFKA", trims and has_any_scale(side.key_type)
-            ),
+            _under_plain_key(side.key_type, side.keys.format == "KAFKA", trims),
             value="bytes",
         )
         side = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain()))
@@ -335,7 +336,8 @@ def flow_of(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
     if converts:
-        stream = stream.process(key_converter(side.keys, side.keys.as_plain(), trims), value=format)
+        convert = key_converter(side.keys, side.keys.as_plain(), trims, identifies=ignores_key)
+        stream = stream.process(convert, value=format)
         moves = True
     if side.uuid_keys:
         stream = stream.process(key_respeller(side.keys.as_plain(), side.uuid_keys), value=format)
@@ -396,10 +398,11 @@ def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:
 
 
 def key_converter(
-    keys: KeyLayout, to: KeyLayout, trims: bool = False
+    keys: KeyLayout, to: KeyLayout, trims: bool = False, identifies: bool = False
 ) -> Callable[[Record], tuple[bytes | None, SqlValue]]:
-    """Return a step that converts record keys to another format."""
-    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to, trims)[0])
+    """Return a step that converts record keys to another format, or with `identifies`, their identities."""
+    identify = keys.identities if identifies and keys.declared and keys.declared.inexact_parts else as_stored
+    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted(identify([key]), to, trims)[0])
 
     @read_only
     def convert_key(record: Any) -> Any:
@@ -536,7 +539,8 @@ def _under_plain_key(type: SqlType, is_binary: bool, trims: bool) -> Callable[[A
 
     @read_only
     def under_plain_key(record: Any) -> Any:
-        (key,) = plain([record.key], type, is_binary)
-        return None if key is None else (stored(trimmed(key) if trims else key, type, "PLAIN"), record.value)
+        column = plain([record.key], type, is_binary)
+        (key,) = trimmed_keys(column, type) if trims else column
+        return None if key is None else (stored(key, type, "PLAIN"), record.value)
 
     return under_plain_key

@@ -28,16 +28,16 @@ from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.comparable_forms import RAW_QUOTIENT
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import ANY, TEMPORAL, UNKNOWN, SqlType, widened
+from streamlog.sql.functions.types import ANY, NESTED, TEMPORAL, UNKNOWN, SqlType, widened
 from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
-from streamlog.sql.persistent.catalogue.keys import has_any_scale
+from streamlog.sql.persistent.catalogue.keys import has_any_scale, trimmed_keys
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.for_sql.rows import Expression, PlainRow, types_in, written_keys
-from streamlog.values.numbers import trimmed, with_finite_numbers
+from streamlog.values.numbers import with_finite_numbers
 
 Compute = Callable[[list[Any]], list[SqlValue]]
 _PYTHON: Final = {
@@ -212,8 +212,8 @@ class RowExpressions:
 
     def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
-        if has_any_scale(type) and not self._key_forms.is_earlier:
-            compute = _trimmed(compute)
+        if (has_any_scale(type) or type.name in NESTED) and not self._key_forms.is_earlier:
+            compute = _trimmed(compute, type)
         if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
             if type.name in (*TEMPORAL, "DECIMAL") and not self._key_forms.has_quotes:
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
@@ -277,9 +277,9 @@ def _without_negative_zeros(value: Any) -> Any:
     return value + 0.0 if type(value) is float else value
 
 
-def _trimmed(compute: Compute) -> Compute:
-    """Give equal decimals without a declared scale, such as 7.5 and 7.50, one spelling."""
-    return lambda rows: trimmed(compute(rows))
+def _trimmed(compute: Compute, type: SqlType) -> Compute:
+    """Give equal numbers without a declared scale, such as 7.5 and 7.50, one spelling."""
+    return lambda rows: trimmed_keys(compute(rows), type)
 
 
 def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:

@@ -154,7 +154,8 @@ class FlowBuilder:
         if not side.is_table:  # A record without a value is a row of NULLs, as in a pull query.
             side = replace(side, has_values=False)
         columns = {scan.column(name): name for name in side.source.columns if scan.column(name) in names}
-        flow = flow_of(self._app, side, columns, key=scan.column(str(side.key)))
+        key = scan.column(str(side.key))
+        flow = flow_of(self._app, side, columns, key=key, ignores_key=key not in columns)
         if side.is_table:
             spread = tuple(frozenset([name]) for name in scan.key) or None
             return replace(flow, key_columns=scan.key, spread=spread, grace_ms=0)
