@@ -1,4 +1,4 @@
-# Run `make quick` before a commit. CONTRIBUTING.md describes each target. Tools: pip install -e '.[dev]'
+# Run `make quick` before a commit. docs/internals/checks.md describes each target. Tools: pip install -e '.[dev]'
 
 .PHONY: speedups sanitized quick check lint test races guests storm long sim mutations clients browser bench docs format ci
 

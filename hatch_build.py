@@ -6,8 +6,6 @@
 The metadata hook derives the package's description from the README.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

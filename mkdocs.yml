@@ -168,6 +168,7 @@ nav:
       - internals/streams.md
       - internals/sql.md
       - internals/connectors.md
+      - internals/checks.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/performance.md

@@ -5,22 +5,22 @@
 pytest loads this module in every run, even in projects that do not use streamlog, so it does not import
 streamlog until a test requests a fixture. The fixtures are implemented in `streamlog.testing.fixtures`, and
 docs/testing.md explains how to use them. For the same reason, it must load under any version of pytest.
-"""
 
-from __future__ import annotations
+pytest reads every attribute of a plugin and the signatures of its fixtures, which would resolve `lazy` imports.
+So the imports are inside the functions, and their annotations are quoted.
+"""
 
 import inspect
 import os
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from streamlog import Cluster, Topic, aio
     from streamlog.testing import BenchmarkResult, Faults, MovingClock
     from streamlog.testing.directories import DirectoryRuntime
@@ -174,7 +174,7 @@ def streamlog_seed(request: pytest.FixtureRequest) -> int:
     return seed_of(request.config.option.streamlog_seed, request.node.nodeid)
 
 
-def _shared_of(item: Any) -> SharedCluster | None:
+def _shared_of(item: Any) -> "SharedCluster | None":
     """Return the shared cluster that a test uses, or None if it has its own. The narrowest scope counts."""
     names = set(getattr(item, "fixturenames", ()))
     if names & {"streamlog_cluster", "streamlog_path"}:
@@ -194,7 +194,9 @@ def _has_own_cluster(config: pytest.Config) -> bool:
     return bool({*open_handles()} - {shared.cluster for shared, _ in config.stash.get(SHARED, {}).values()})
 
 
-def _warn_of_other_clusters(request: pytest.FixtureRequest, shared: SharedCluster | None, part: str) -> None:
+def _warn_of_other_clusters(
+    request: pytest.FixtureRequest, shared: "SharedCluster | None", part: str
+) -> None:
     """Warn if a test names a cluster that `streamlog_faults` or `streamlog_clock` does not act on."""
     parameters = inspect.signature(request.function).parameters if request.function else ()
     for name, (other, _) in request.config.stash.get(SHARED, {}).items():
@@ -207,7 +209,7 @@ def _warn_of_other_clusters(request: pytest.FixtureRequest, shared: SharedCluste
 
 
 @pytest.fixture
-def streamlog_clock(request: pytest.FixtureRequest) -> Iterator[MovingClock]:
+def streamlog_clock(request: pytest.FixtureRequest) -> "Iterator[MovingClock]":
     """Provide the clock of the test's cluster. Call `advance(seconds)` on it to skip ahead in time.
 
     The wall-clock time of a shared cluster is set back after the test.
@@ -229,8 +231,8 @@ def streamlog_clock(request: pytest.FixtureRequest) -> Iterator[MovingClock]:
 
 @pytest.fixture
 def streamlog_cluster(
-    request: pytest.FixtureRequest, streamlog_clock: MovingClock, streamlog_seed: int
-) -> Iterator[Cluster]:
+    request: pytest.FixtureRequest, streamlog_clock: "MovingClock", streamlog_seed: int
+) -> "Iterator[Cluster]":
     """Provide a fresh in-memory cluster, opened with the options of `@pytest.mark.streamlog(...)`.
 
     The test fails if it leaves a consumer or another cluster open, or a thread running. Pass `leaks=False` to
@@ -269,7 +271,7 @@ def streamlog_cluster(
 
 @pytest.fixture
 def streamlog_path(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, streamlog_clock: MovingClock
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, streamlog_clock: "MovingClock"
 ) -> Iterator[Path]:
     """Provide a new, empty directory for an application that calls `streamlog.open` itself.
 
@@ -292,7 +294,7 @@ def streamlog_path(
 
 
 @pytest.fixture
-def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Topic:
+def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: "Cluster") -> "Topic":
     """Create a topic in `streamlog_cluster`, named after the test.
 
     The topic has one partition by default. Use `@pytest.mark.streamlog(num_partitions=4)` for more.
@@ -304,14 +306,14 @@ def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: Cluster) 
 
 
 @pytest.fixture
-def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> str:
+def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: "Cluster") -> str:
     """Return the `bootstrap.servers` address of `streamlog_cluster` for any Kafka client on this machine."""
     # The listener closes with the cluster, after the leak check has seen which clients are still connected.
     return _kafka_servers(request) or streamlog_cluster.listen().bootstrap_servers
 
 
 @pytest.fixture
-def schema_registry_url(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[str]:
+def schema_registry_url(request: pytest.FixtureRequest, streamlog_cluster: "Cluster") -> Iterator[str]:
     """Provide the URL of the schema registry of `streamlog_cluster`, for any client of Confluent's REST API."""
     from streamlog.testing.fixtures import served_registry
 
@@ -320,7 +322,7 @@ def schema_registry_url(request: pytest.FixtureRequest, streamlog_cluster: Clust
 
 
 @pytest.fixture(scope="module")
-def streamlog_module(request: pytest.FixtureRequest) -> SharedCluster:
+def streamlog_module(request: pytest.FixtureRequest) -> "SharedCluster":
     """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to all tests of a module.
 
     The cluster gets the options of `pytestmark = pytest.mark.streamlog(...)`. Call `reset()` to empty it.
@@ -329,7 +331,7 @@ def streamlog_module(request: pytest.FixtureRequest) -> SharedCluster:
 
 
 @pytest.fixture(scope="session")
-def streamlog_session(request: pytest.FixtureRequest) -> SharedCluster:
+def streamlog_session(request: pytest.FixtureRequest) -> "SharedCluster":
     """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to the whole test run.
 
     The cluster gets the options of the pytest option `streamlog_options`. Call `reset()` to empty it.
@@ -337,7 +339,7 @@ def streamlog_session(request: pytest.FixtureRequest) -> SharedCluster:
     return _share(request, request.config.stash.get(EXPORTED, None))
 
 
-def _share(request: Any, shared: SharedCluster | None) -> SharedCluster:
+def _share(request: Any, shared: "SharedCluster | None") -> "SharedCluster":
     """Register the cluster of a fixture until its scope ends. Open it, unless it is given."""
     from streamlog.testing.fixtures import seed_of
     from streamlog.testing.shared_clusters import shared_cluster
@@ -375,7 +377,7 @@ def pytest_runtest_call(item: pytest.Item) -> None:
 
 
 @pytest.fixture
-def streamlog_faults(request: pytest.FixtureRequest) -> Iterator[Faults]:
+def streamlog_faults(request: pytest.FixtureRequest) -> "Iterator[Faults]":
     """Provide fault injection for the clients of the test's cluster: `fail_next`, `drop_next`, `delay`.
 
     The faults end with the test. One that has not matched any request by then causes a warning.
@@ -392,7 +394,7 @@ def streamlog_faults(request: pytest.FixtureRequest) -> Iterator[Faults]:
         request.node.warn(pytest.PytestWarning(message))
 
 
-def _faults_of(request: pytest.FixtureRequest) -> Faults:
+def _faults_of(request: pytest.FixtureRequest) -> "Faults":
     from streamlog.testing import Faults
     from streamlog.testing.directory_faults import DirectoryFaults
 
@@ -416,8 +418,8 @@ def _faults_of(request: pytest.FixtureRequest) -> Faults:
 
 @pytest.fixture
 def streamlog_aio_cluster(
-    request: pytest.FixtureRequest, streamlog_cluster: Cluster
-) -> Iterator[aio.Cluster]:
+    request: pytest.FixtureRequest, streamlog_cluster: "Cluster"
+) -> "Iterator[aio.Cluster]":
     """Provide `streamlog_cluster` with the asyncio API. It binds to the first event loop that uses it."""
     from streamlog.aio import Cluster as AioCluster
     from streamlog.testing.aio import LazyWorkers
@@ -428,13 +430,13 @@ def streamlog_aio_cluster(
 
 
 @pytest.fixture
-def streamlog_aio_topic(streamlog_aio_cluster: aio.Cluster, streamlog_topic: Topic) -> aio.Topic:
+def streamlog_aio_topic(streamlog_aio_cluster: "aio.Cluster", streamlog_topic: "Topic") -> "aio.Topic":
     """Return `streamlog_topic` with the asyncio API."""
     return streamlog_aio_cluster.topic(streamlog_topic.name)
 
 
 @pytest.fixture
-def streamlog_benchmark(request: pytest.FixtureRequest) -> Callable[..., BenchmarkResult]:
+def streamlog_benchmark(request: pytest.FixtureRequest) -> "Callable[..., BenchmarkResult]":
     """Return `streamlog.testing.benchmark_pipeline`, which here fails the test if a fixed rate is not sustained.
 
     If pytest-benchmark is installed, it shows, saves and compares the repeats. Further calls in one test
@@ -446,7 +448,7 @@ def streamlog_benchmark(request: pytest.FixtureRequest) -> Callable[..., Benchma
     fixture = request.getfixturevalue("benchmark") if has_plugin else None
     fixtures = fixtures_for_calls(fixture)
 
-    def run(*arguments: Any, **options: Any) -> BenchmarkResult:
+    def run(*arguments: Any, **options: Any) -> "BenchmarkResult":
         if has_plugin:  # a failed call stores no rounds, and the plugin would warn about an unused fixture
             request.addfinalizer(lambda: setattr(fixture, "skipped", True))
         result = benchmark_pipeline(*arguments, **options)

@@ -1,7 +1,5 @@
 """The `python -m benchmarks [GROUP or NAME ...]` command: run benchmarks and report in Markdown and JSON."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys
@@ -12,12 +10,11 @@ from shutil import rmtree
 from benchmarks import headline, report
 from benchmarks.harness import BenchResult, Options, run_bench
 from benchmarks.suite import BENCHES, GROUPS, select
+lazy from benchmarks.nexmark import command
 
 
 def main(arguments: list[str]) -> int:
     if arguments[:1] == ["nexmark"]:
-        from benchmarks.nexmark import command  # It needs DuckDB and NumPy.
-
         return command.main(arguments[1:])
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks",

@@ -10,8 +10,6 @@ The rows alternate, each in a new directory, and a figure is the median of the r
 benchmark, so `PYTHON -I benchmarks/acks.py` measures the streamlog of another interpreter.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

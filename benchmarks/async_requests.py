@@ -10,8 +10,6 @@ alternate, and each lookup is checked. A figure is the median of the repeats.
 `--baseline` runs this file with another version of streamlog, so it imports none of the other benchmarks.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

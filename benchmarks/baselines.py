@@ -12,8 +12,6 @@ hand-off          The same record passed through a bare LMDB put and a threading
 The settings that match each sync mode are listed in `stores`.
 """
 
-from __future__ import annotations
-
 import importlib
 import shutil
 import socket

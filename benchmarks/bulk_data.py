@@ -4,8 +4,6 @@ Each step is a whole process, so its time includes the start of Python and the i
 SQLite reads the CSV file, converts nothing and commits once.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 import random

@@ -1,7 +1,5 @@
 """The child process that runs one cell: `python -m benchmarks.cell '{"bench": ..., "contestant": ...}'`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

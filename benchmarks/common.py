@@ -4,8 +4,6 @@ streamlog is imported lazily. This keeps its import and startup costs out of oth
 lets those contestants run where streamlog cannot be imported.
 """
 
-from __future__ import annotations
-
 import compileall
 import importlib
 from collections.abc import Iterator

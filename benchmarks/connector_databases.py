@@ -7,8 +7,6 @@ keys are copied into a staging table and upserted from there, so the server's in
 `processor_us` covers only this process. The server's time is included in `rows_per_s`.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator
@@ -16,8 +14,11 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+lazy from sqlalchemy.dialects.postgresql import insert
+
 from benchmarks import common, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
+lazy from streamlog import connectors
 
 ROWS = 200_000
 BATCH_ROWS = 5_000
@@ -60,8 +61,6 @@ def measure(count: int, work: Callable[[], None]) -> Metrics:
 
 def into_table(cell: Cell, has_keys: bool) -> Metrics:
     """Copy a topic into a table exactly once, including reading, writing and storing the offsets."""
-    from streamlog import connectors
-
     count = cell.scaled(ROWS)
     with database(has_keys) as (_, _, url), common.open_cluster(cell) as cluster:
         for topic, size in ((WARM_UP_TABLE, BATCH_ROWS), (ORDERS, count)):
@@ -85,8 +84,6 @@ def by_sqlalchemy(cell: Cell, has_keys: bool) -> Metrics:
     """Insert prebuilt dicts with SQLAlchemy's `insert`, using one transaction per batch."""
     count = cell.scaled(ROWS)
     with database(has_keys) as (sa, _, url):
-        from sqlalchemy.dialects.postgresql import insert
-
         engine = sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
         rows = [row(number) for number in range(count)]
 
@@ -105,8 +102,6 @@ def by_sqlalchemy(cell: Cell, has_keys: bool) -> Metrics:
 
 def capture_changes(cell: Cell) -> Metrics:
     """Capture one transaction that inserts all rows from the change log into a topic."""
-    from streamlog import connectors
-
     count = cell.scaled(ROWS)
     with database(has_keys=True) as (_, connection, url), common.open_cluster(cell) as cluster:
 

@@ -8,8 +8,6 @@ exactly once.
 Kafka Connect is timed from its first record to its last, which excludes JVM startup.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -20,6 +18,7 @@ from pathlib import Path
 from benchmarks import common, jars, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
 from benchmarks.kafka_brokers import free_ports
+lazy from streamlog import connectors
 
 LINES = 1_000_000
 CONNECT_LINES = 400_000
@@ -59,8 +58,6 @@ def into_a_topic(cell: Cell) -> Metrics:
     count = cell.scaled(LINES)
     log = log_file(cell, count)
     (cell.directory / "warm.log").write_text("a line\n" * 1_000)
-    from streamlog import connectors
-
     with common.open_cluster(cell) as cluster:
         for name, path in (("warm", cell.directory / "warm.log"), (common.TOPIC, log)):
             started, cpu_started = time.perf_counter(), time.process_time()
@@ -85,7 +82,7 @@ def by_kafka_connect(cell: Cell) -> Metrics:
     log = log_file(cell, count)
     with common.open_cluster(cell) as cluster:
         topic = cluster.create_topic(common.TOPIC)
-        with cluster.listen() as listener:
+        with cluster.listen(insecure=True) as listener:
             worker, source = cell.directory / "worker.properties", cell.directory / "source.properties"
             worker.write_text(
                 WORKER.format(

@@ -8,8 +8,6 @@ The clients alternate in sending the same records to one server, because a new s
 several minutes.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -9,8 +9,6 @@ memory     the sampler's memory after one and after two simulated hours
 Requests go over HTTP. Times are elapsed times unless they are labelled CPU, so use an idle machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

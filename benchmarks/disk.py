@@ -1,9 +1,9 @@
 """Disk usage: the overhead per record, and the zstd compression ratio for a real log file."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
+
+lazy import zstandard
 
 from benchmarks import common, stores
 from benchmarks.baselines import SQLITE_INSERT, RawLmdb, open_sqlite
@@ -85,8 +85,6 @@ def log_file_zstd(cell: Cell) -> Metrics:
 
 def log_file_zstd_alone(cell: Cell) -> Metrics:
     """Compress the whole file with zstd at its default level, without splitting it into records."""
-    import zstandard
-
     data = log_file().read_bytes()
     stored_bytes = len(zstandard.ZstdCompressor().compress(data))
     return {"stored_bytes": stored_bytes, "part_of_size": stored_bytes / len(data)}

@@ -3,8 +3,6 @@
 Disk speed changes from minute to minute, so only ratios within a repeat are meaningful.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

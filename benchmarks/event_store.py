@@ -13,8 +13,6 @@ Each store grows from one size to the next. Its events are written without syncs
 account and spread over the new part of the log. The contestants take turns, so use an idle machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import statistics

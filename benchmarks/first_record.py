@@ -13,8 +13,6 @@ of confluent-kafka, and closing the clients and the server.
 librdkafka sometimes waits 50 ms while it connects, so the later tests have both a median and a mean.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -3,8 +3,6 @@
 This module must not import streamlog, because that import is part of the first test's time.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

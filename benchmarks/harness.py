@@ -18,8 +18,6 @@ A contestant is a function `(Cell) -> {metric: value}`. Metric names end with th
 and documents that in its docstring.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ Each row measures streamlog with the C extension, streamlog without it, and anot
 durability, all in the same repeats. The default, `sync="full"`, comes first.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

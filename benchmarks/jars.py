@@ -4,8 +4,6 @@ Each artifact is downloaded once, into the user's cache directory. If Java, Mave
 unavailable, the functions raise UnavailableError with the reason.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ are taken from the directory in STREAMLOG_KAFKA_LIBS, or else downloaded by `ben
 them in advance, run `python -m benchmarks.kafka_brokers [VERSION]`.
 """
 
-from __future__ import annotations
-
 import base64
 import importlib.util
 import os
@@ -18,6 +16,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+lazy from confluent_kafka import KafkaException
+lazy from confluent_kafka import admin as administration
+lazy from confluent_kafka.admin import AdminClient
 
 from benchmarks import jars
 from benchmarks.harness import UnavailableError
@@ -136,9 +138,6 @@ def restart_brokers(bootstrap: str, processes: list[subprocess.Popen[bytes]]) ->
 
 
 def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) -> None:
-    from confluent_kafka import KafkaException
-    from confluent_kafka.admin import AdminClient
-
     # Kafka's start is also timed, so do not let the client's exponential backoff delay the first connection.
     backoff = {"reconnect.backoff.ms": 50, "reconnect.backoff.max.ms": 50}
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0, **backoff})
@@ -155,8 +154,6 @@ def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) ->
 
 
 def create_kafka_topic(bootstrap: str, name: str, partitions: int = 1, factor: int = BROKERS) -> None:
-    from confluent_kafka import admin as administration
-
     admin = administration.AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     new_topic: Any = vars(administration)["NewTopic"]  # The type stubs do not export NewTopic.
     created = admin.create_topics([new_topic(name, partitions, factor, config={"min.insync.replicas": "2"})])

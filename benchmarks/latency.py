@@ -6,8 +6,6 @@ Estimate: waking a thread through a SimpleQueue takes 45 us and a commit takes 1
 about 75 us. The goal allows a complete log to add half of that.
 """
 
-from __future__ import annotations
-
 import struct
 import threading
 import time

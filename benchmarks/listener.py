@@ -5,8 +5,6 @@ copying. The client's own cost of about 1 us per record is the limit for all thr
 limit is the round trip, which takes two wake-ups and about 70 us of Python in the listener.
 """
 
-from __future__ import annotations
-
 import json
 import selectors
 import socket
@@ -60,7 +58,10 @@ def serve_in_subprocess(cell: Cell) -> Iterator[str]:
 
 @contextmanager
 def listen_in_process(cell: Cell) -> Iterator[str]:
-    with streamlog.open(cell.directory / "data", sync=cell.sync) as cluster, cluster.listen() as listener:
+    with (
+        streamlog.open(cell.directory / "data", sync=cell.sync) as cluster,
+        cluster.listen(insecure=True) as listener,
+    ):
         yield listener.bootstrap_servers
 
 
@@ -177,7 +178,7 @@ def first_response(cell: Cell) -> Metrics:
     for number in range(cell.scaled(20, 5)):
         with streamlog.open(cell.directory / f"data-{number}", sync=cell.sync) as cluster:
             started = time.perf_counter()
-            with cluster.listen() as listener:
+            with cluster.listen(insecure=True) as listener:
                 client = _list_topics(listener.bootstrap_servers)
                 times_ms.append((time.perf_counter() - started) * 1e3)
                 del client  # Closing the client is not timed.

@@ -9,12 +9,11 @@ Estimate per record on CPython 3.11: msgpack encoding 16 ns, decoding 38 ns, cre
 ns and copying 3 ns.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time
 from collections.abc import Callable
+lazy import cProfile
 
 from streamlog.format.batch import (
     Batch,
@@ -70,7 +69,7 @@ def rows(count: int) -> list[tuple[str, float]]:
     columnar = seal_columnar(keys, values, timestamps=TIMESTAMP)
     add_read_operations("columnar", columnar)
     add("columnar encode()", columnar.encode)
-    add("columnar prefix + payload", lambda: columnar.prefix(42, 7) + columnar.payload)
+    add("columnar encode", columnar.encode)
     data = columnar.encode()
     add("parse_header", lambda: parse_header(data))
     with_times = seal_columnar(keys, values, timestamps=times)
@@ -92,8 +91,6 @@ def rows(count: int) -> list[tuple[str, float]]:
 def main() -> None:
     """Print the nanoseconds per record for batches of 1,000 records and for batches of one."""
     if "--profile" in sys.argv:
-        import cProfile
-
         cProfile.run("rows(1000)", sort="tottime")
         return
     print(f"{'':34}{'batch of 1000':>20}{'batch of 1':>12}  (ns per record)")

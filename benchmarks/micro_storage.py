@@ -8,8 +8,6 @@ Estimate: a small commit copies one leaf page and writes one meta page (7 us). A
 visits four tree pages and makes one copy (1 us).
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -8,8 +8,6 @@ partitions, and a Metadata response describes 100 topics with 10 partitions each
 Estimate on CPython 3.11: a dict of ten fields takes 0.2 us, a run of numbers 0.15 us and a string 0.1 us.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any

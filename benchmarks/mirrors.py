@@ -4,8 +4,6 @@ Estimate: each record is decoded into a full `Record` and encoded again, which t
 Python. A transaction holds thousands of records, so the cost of its commit is negligible.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Test data and latency statistics shared by all contestants."""
 
-from __future__ import annotations
-
 import random
 import string
 import struct

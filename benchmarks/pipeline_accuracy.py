@@ -1,21 +1,34 @@
-"""Check `benchmark_pipeline` against a step that sleeps for a known time. This takes about three minutes.
+"""Check `benchmark_pipeline` against a step that sleeps for a known time. This takes about four minutes.
 
     python -m benchmarks.pipeline_accuracy
 
 The exit code is 1 if a check fails. Use an idle machine, because a busy one makes each sleep longer.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 import timeit
+from functools import partial
 
 from streamlog import Streams
+from streamlog.errors import BenchmarkError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline
 
 STEP_SECONDS = 0.01
 TRIES = 10
+CLIENT = f"""
+import sys, time
+from confluent_kafka import Consumer, Producer
+
+consumer = Consumer({{"bootstrap.servers": sys.argv[1], "group.id": "sleeper"}})
+producer = Producer({{"bootstrap.servers": sys.argv[1]}})
+consumer.subscribe(["input"])
+while True:
+    if (message := consumer.poll(1)) is not None and not message.error():
+        time.sleep({STEP_SECONDS})
+        producer.produce("output", message.value(), message.key())
+"""
+"""A Kafka client program with default options, so it commits every five seconds."""
 
 
 def application(seconds: float) -> Streams:
@@ -34,7 +47,23 @@ def check(is_met: bool, text: str) -> bool:
 
 
 def check_capacity(name: str, pipeline: object) -> bool:
-    result = benchmark_pipeline(pipeline, str, p99_ms=250, seconds=1.5, warmup=5, repeats=3)
+    return check_rate(name, benchmark_pipeline(pipeline, str, p99_ms=250, seconds=1.5, warmup=5, repeats=3))
+
+
+def check_client() -> list[bool]:
+    """Check that the commit interval of a client program appears in neither its throughput nor its latency."""
+    command = [sys.executable, "-c", CLIENT, "{bootstrap}"]
+    measure = partial(benchmark_pipeline, command, str, topic="input", warmup=5, repeats=1)
+    checks = [check_rate("a client program", measure(backlog=200))]
+    p99_ms = measure(rate=20, output="output").p99_ms
+    checks.append(check(p99_ms is not None and p99_ms < 100, f"its p99 up to its output: {p99_ms} ms"))
+    try:
+        return [*checks, check(False, f"its p99 up to its commits: {measure(rate=20).p99_ms} ms")]
+    except BenchmarkError as error:
+        return [*checks, check("on a timer" in str(error), f"its p99 up to its commits: {error}")]
+
+
+def check_rate(name: str, result: BenchmarkResult) -> bool:
     found, known = result.records_per_second, 1 / STEP_SECONDS
     error = found / known - 1
     return check(
@@ -48,6 +77,7 @@ def main() -> int:
     checks = [
         check_capacity("an application", application(STEP_SECONDS)),
         check_capacity("a handler", lambda record: time.sleep(STEP_SECONDS)),
+        *check_client(),
     ]
     equal, slower = [], []
     for _ in range(TRIES):

@@ -6,8 +6,6 @@
 Every job must reach exactly one handler, which only records it, and the queue must be empty after the backlog.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import random
 import threading
@@ -18,6 +16,9 @@ from dataclasses import replace
 from functools import partial
 from multiprocessing.connection import Connection, wait
 from typing import Any, Protocol
+
+lazy from huey import SqliteHuey
+lazy from huey.consumer import Worker
 
 from benchmarks import baselines, common, stores
 from benchmarks.harness import Cell, Contestant, Goal, Metrics, fresh_directory, in_modes
@@ -81,8 +82,6 @@ class HueyQueue:
     """The worker loop of `huey_consumer`, without its scheduler, logging and result store."""
 
     def __init__(self, cell: Cell) -> None:
-        from huey import SqliteHuey
-
         self.huey = SqliteHuey(
             filename=str(cell.directory / "huey.db"), results=False, timeout=TIMEOUT_SECONDS
         )
@@ -94,8 +93,6 @@ class HueyQueue:
         fill_sqlite(self, self.huey.storage.conn, jobs, self.sync)
 
     def work(self, handler: Handler, stop_at_end: bool) -> float:
-        from huey.consumer import Worker
-
         self.handler, finished = handler, 0.0
         worker = Worker(self.huey, threading.Event(), POLL_SECONDS, POLL_SECONDS, 1)
         while True:

@@ -4,8 +4,6 @@ An application usually writes one record or one transaction for each request, an
 Every rate is per second of CPU time, from the best of three passes.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,19 +1,19 @@
 """Compare the reads of a web worker with SQLite and an index: `python -m benchmarks.reading_back`.
 
     row        one row of a declared table, with `get`
-    row_busy   the same, after another write to the table before each read
     row_sql    one row of that table, in SQL
     view       one row of a table that another process's persistent query maintains, in SQL
     events     the ten events of one key of an event store, in SQL
     newest     the newest 20 records of a topic
     history    the ten records of one key of that topic, which is a scan unless `--index` is given
 
+A read of an unchanged topic profits from caches. So a read whose name ends with `_busy` follows a write to the topic
+that it reads, or to the input of the view, and `row_sql_other` follows a write to another topic. Writes are not timed.
+
 Another process owns the directory, and each topic has four partitions. A figure is the median time of one read, with a
 different key each time. Each kind of read opens the directory again, so its first read includes whatever it loads.
 SQLite holds the same JSON, which is decoded into the same dataclass. Every result is compared with SQLite's.
 """
-
-from __future__ import annotations
 
 import argparse
 import multiprocessing
@@ -37,7 +37,9 @@ import msgspec
 import streamlog
 
 GOALS: Final = {
-    "row": 0.5, "row_busy": None, "row_sql": 0.03, "view": 0.02, "events": 0.07, "newest": 0.05, "history": 0.002,
+    "row": 0.5, "row_busy": None, "row_sql": 0.3, "row_sql_busy": None, "row_sql_other": None,
+    "view": 0.2, "view_busy": None, "events": 0.3, "events_busy": None, "newest": 0.5, "newest_busy": None,
+    "history": 0.002,
 }  # fmt: skip
 """The speed of each read relative to SQLite, with 100,000 rows."""
 START: Final = datetime(2026, 1, 1, tzinfo=UTC)
@@ -103,9 +105,7 @@ def sqlite_reads(database: sqlite3.Connection, rows: int) -> dict[str, Read]:
         return [decode(value).id for (value,) in database.execute(query, keys)]
 
     return {
-        **dict.fromkeys(
-            ("row", "row_busy", "row_sql"), partial(ids, "SELECT value FROM open_orders WHERE key = ?")
-        ),
+        **dict.fromkeys(("row", "row_sql"), partial(ids, "SELECT value FROM open_orders WHERE key = ?")),
         **dict.fromkeys(("events", "history"), partial(ids, "SELECT value FROM orders WHERE key = ?")),
         "view": lambda key: list(database.execute("SELECT id FROM sums WHERE key = ?", [key]).fetchone()),
         "newest": lambda _: ids("SELECT value FROM orders ORDER BY id DESC LIMIT 20"),
@@ -119,13 +119,23 @@ def streamlog_reads(cluster: streamlog.Cluster) -> dict[str, Read]:
         return [row.id for row in cluster.sql(f"SELECT * FROM {source} WHERE key = ?", key)]
 
     return {
-        **dict.fromkeys(("row", "row_busy"), lambda key: [table.get(key).id]),
+        "row": lambda key: [table.get(key).id],
         "row_sql": partial(ids, "open_orders"),
         "view": partial(ids, "sums"),
         "events": partial(ids, "ledger"),
         "newest": lambda _: [record.value.id for record in orders.read(last=20)],
         "history": lambda key: [record.value.id for record in orders.read(key=key)],
     }
+
+
+def streamlog_write(cluster: streamlog.Cluster, read: str, is_other: bool) -> Callable[[], object]:
+    """Return the write that precedes a read. It changes no result, because of its key and its old timestamp."""
+    if read == "events":
+        return partial(cluster.topic("ledger").write, msgspec.json.encode(order(0)), b"other")
+    if is_other:
+        return partial(cluster.declare_topic("other", value=int).write, 0)
+    topic = declare(cluster, "orders" if read in ("view", "newest") else "open_orders")
+    return partial(topic.write, order(0), "other", timestamp=START)
 
 
 def timed(
@@ -148,17 +158,16 @@ def timed(
 def compare(path: Path, database: sqlite3.Connection, rows: int, clock: Callable[[], float]) -> None:
     def write_to_sqlite() -> None:
         with database:
-            database.execute("REPLACE INTO open_orders VALUES ('k0', ?)", [msgspec.json.encode(order(0))])
+            database.execute("REPLACE INTO open_orders VALUES ('other', ?)", [msgspec.json.encode(order(0))])
 
     peer = sqlite_reads(database, rows)
     keys = [f"k{number}" for number in random.Random(1).sample(range(rows // EVENTS), READS_MAX)]
     for name, goal in GOALS.items():
+        read = name.removesuffix("_busy").removesuffix("_other")
         with streamlog.open(path, shared="guest") as cluster:
-            write = (
-                partial(declare(cluster, "open_orders").write, order(0), "k0") if name == "row_busy" else None
-            )
-            times_ms, results = timed(streamlog_reads(cluster)[name], keys, clock, write)
-        peer_times_ms, expected = timed(peer[name], keys, clock, write and write_to_sqlite)
+            write = None if read == name else streamlog_write(cluster, read, name.endswith("_other"))
+            times_ms, results = timed(streamlog_reads(cluster)[read], keys, clock, write)
+        peer_times_ms, expected = timed(peer[read], keys, clock, write and write_to_sqlite)
         assert results == expected[: len(results)], f"{name} differs from SQLite"
         median, peer_median = statistics.median(times_ms[1:]), statistics.median(peer_times_ms[1:])
         figures = f"{times_ms[0]:,.0f} | {median:.3f} | {peer_median:.3f} | {peer_median / median:.2g}"

@@ -9,8 +9,6 @@ As in the other benchmarks (see `baselines`), a hand-off is a bare LMDB put and 
 also measured with `SimpleQueue`, which is Python's fastest channel between threads.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import statistics
@@ -22,6 +20,8 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
+
+lazy from confluent_kafka import Producer
 
 from benchmarks import common, stores
 from benchmarks.baselines import RawLmdb
@@ -76,8 +76,6 @@ def kafka_many(cell: Cell) -> Metrics:
 
 
 def _kafka_producer(bootstrap: str, linger_ms: int) -> Any:
-    from confluent_kafka import Producer
-
     return Producer(
         {
             "bootstrap.servers": bootstrap,

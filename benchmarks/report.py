@@ -1,7 +1,5 @@
 """Format benchmark results as Markdown and JSON."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import platform

@@ -4,8 +4,6 @@ The table has four partitions. The two ways take turns on random keys, and a fig
 In the role of a guest, another process owns the directory. The goal is a ratio of at most 1.3.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import random

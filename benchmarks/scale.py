@@ -7,8 +7,6 @@ retention     the rate of writing ten times the retained size, with and without 
 maintenance   p99 of acknowledged sends with and without deletion, retention or compaction of 1 GB
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

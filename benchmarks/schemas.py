@@ -7,8 +7,6 @@ once, and a ratio is the median over the repeats. Times are CPU time, except for
 The exit code is 1 if a target is missed. This needs `confluent-kafka[avro]` and the `schemas` extra.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json
@@ -80,7 +78,7 @@ def contestants(cluster: streamlog.Cluster, count: int) -> dict[str, Callable[[]
     """Fill the topic `orders`, and return functions that each process all its records."""
     values = orders(count)
     instances = [Order(**value) for value in values]
-    client = SchemaRegistryClient({"url": cluster.schemas.listen(port=0).url})
+    client = SchemaRegistryClient({"url": cluster.schemas.listen(port=0, insecure=True).url})
     context = SerializationContext("orders", MessageField.VALUE, [])
     write, read = AvroSerializer(client, json.dumps(SCHEMA)), AvroDeserializer(client)
     write_instance = AvroSerializer(client, json.dumps(SCHEMA), lambda order, _: vars(order))

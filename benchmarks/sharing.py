@@ -8,8 +8,6 @@ one run over its whole elapsed time, which includes the checkpoints of both syst
 each repeat, and reported as the median with the range. CPU time includes the owner's.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -73,7 +71,7 @@ def owner(route, place, sync):
     else:
         cluster = open_route("exclusive" if route == "kafka" else route, place, sync)
         cluster.create_topic("t", exist_ok=True)
-        place = "kafka://" + cluster.listen().bootstrap_servers if route == "kafka" else place
+        place = "kafka://" + cluster.listen(insecure=True).bootstrap_servers if route == "kafka" else place
     report(place)
     for line in sys.stdin:
         if line.strip():

@@ -8,8 +8,6 @@ Both sides read a topic of a million records to its end, and write their results
 transactions. A query is timed from its CREATE statement. The Python programs are in `benchmarks.streams`.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

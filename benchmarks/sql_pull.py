@@ -5,8 +5,6 @@ group by     a count and a mean for 500 pages over a million JSON clicks, compar
              needs the clicks as an Arrow table
 """
 
-from __future__ import annotations
-
 import importlib
 import time
 from functools import partial

@@ -7,8 +7,6 @@ Each query runs once for its CPU time and once for its memory. `peak_mb` is the 
 process, including the interpreter. It excludes the memory-mapped log, which is page cache, as DuckDB's file is.
 """
 
-from __future__ import annotations
-
 import importlib
 import threading
 import time

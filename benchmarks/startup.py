@@ -4,8 +4,6 @@ Each measurement runs in a new interpreter (`python -c`) that has not imported t
 median of several attempts, so that a brief stall of the machine does not affect the result.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

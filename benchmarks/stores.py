@@ -8,8 +8,6 @@ Systems are matched by what they promise, not by how often they sync. A benchmar
 its contestants take their settings from the tables below.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

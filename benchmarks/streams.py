@@ -16,8 +16,6 @@ which excludes JVM startup and warm-up. The other systems get fewer records beca
 them has a higher rate with more.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import random

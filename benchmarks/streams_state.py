@@ -8,8 +8,6 @@ After each run, the application is started twice more with one new record: from 
 changelog alone. Times are CPU times unless they are named as elapsed, and exclude producing the input.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import time
@@ -88,10 +86,10 @@ def _foreign_key_join(app: Any, streams: Any, left: str, right: str) -> Any:
 OPERATORS: dict[str, Build] = {
     "count": _count,
     "reduce": _reduce,
-    "tumbling windows, final": _windowed("tumbling", "1s", final=True),
+    "tumbling windows, final": _windowed("tumbling", "1s", final=True, grace="0s"),
     "hopping windows": _windowed("hopping", "2s", "1s"),
-    "session windows, final": _windowed("session", "150ms", final=True),
-    "sliding windows, final": _windowed("sliding", "2s", final=True),
+    "session windows, final": _windowed("session", "150ms", final=True, grace="0s"),
+    "sliding windows, final": _windowed("sliding", "2s", final=True, grace="0s"),
     "process": _process,
     "to_table": _to_table,
     "count of a table": _table_count,

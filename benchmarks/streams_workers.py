@@ -7,8 +7,6 @@ A rate is all records over the elapsed time of `streamlog streams run --workers 
 starting the processes, the rebalance and the checkpoints. The command's own process runs the brokers.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The list of all benchmarks, in report order."""
 
-from __future__ import annotations
-
 from benchmarks import (
     bulk_data,
     connector_databases,

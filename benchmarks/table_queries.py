@@ -1,10 +1,8 @@
 """Compare repeated queries of a changing table with SQLite: `python -m benchmarks.table_queries`.
 
-SQLite has real columns, and an index for the first query. One row is written before each query, and is not timed.
+SQLite has real columns, and an index on the driver. One row is written before each query, and is not timed.
 Every result is compared with SQLite's. A figure is the median of the queries after the third, whose texts all differ.
 """
-
-from __future__ import annotations
 
 import argparse
 import random
@@ -22,6 +20,10 @@ from streamlog.client.topics.table_replica import replica_of
 
 QUERIES = {
     "Ten rows by a field": "SELECT id, name FROM parcels WHERE driver = 'driver {n}' ORDER BY id",
+    "A field and a second condition": (
+        "SELECT id, grams + 1 FROM parcels WHERE driver = 'driver {n}' AND grams > {n} ORDER BY id"
+    ),
+    "One row by key": "SELECT name, grams FROM parcels WHERE {key} = {n}",
     "A filter and the top 20": (
         "SELECT id FROM parcels WHERE state = 'late' AND grams > {n} ORDER BY grams DESC, id LIMIT 20"
     ),
@@ -68,12 +70,17 @@ def measure(cluster: streamlog.Cluster, database: sqlite3.Connection, rows: int,
             database.executemany("replace into parcels values (?, ?, ?, ?, ?)", map(astuple, parcels))
 
     write(range(rows))
-    for name, template in QUERIES.items():
+
+    def find(text: str) -> list[tuple[int, str]]:
+        return sorted((row.id, row.name) for _, row in table.find(driver=text.split("'")[1]))
+
+    reads = [(name, template, cluster.sql) for name, template in QUERIES.items()]
+    for name, template, read in [*reads, ("Ten rows with `find`", QUERIES["Ten rows by a field"], find)]:
         own, peer = [], []
         for number in range(calls):
             write([rng.randrange(rows)])
-            seconds, found = timed(cluster.sql, template.format(n=number))
-            peer_seconds, expected = timed(database.execute, template.format(n=number))
+            seconds, found = timed(read, template.format(n=number, key="key"))
+            peer_seconds, expected = timed(database.execute, template.format(n=number, key="id"))
             assert found == expected, name
             own.append(seconds)
             peer.append(peer_seconds)

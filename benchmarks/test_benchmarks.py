@@ -7,8 +7,6 @@ Each cell runs in quick mode in this process, for three rounds. The cell's own m
 setup, are in `extra_info`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 Run with `pytest benchmarks/test_harness.py`.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -5,8 +5,6 @@ Columnar encoding takes 33 ns, and its CRC and put cost as much as for the blob,
 LMDB. In Python, a `send` with a future takes about 1 us, and decoding to a `Record` takes 157 ns.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

@@ -5,8 +5,6 @@ WAL mode, and syncs each commit if streamlog does. The three ways take turns on 
 time of one call. The goal is that `transact` takes at most 1.5 times as long as `update` with `sync="full"`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

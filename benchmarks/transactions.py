@@ -5,11 +5,11 @@ to end it, whereas a plain write takes one. Ending it writes a transaction recor
 partition that it touched.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import Any
+
+lazy import lmdb
 
 from benchmarks import common, stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics
@@ -80,8 +80,6 @@ def commits(cell: Cell) -> Metrics:
 
 def raw_lmdb_commits(cell: Cell) -> Metrics:
     """Put and commit 120 bytes, the size of an offset commit, in raw LMDB. This is the upper bound."""
-    import lmdb
-
     count = cell.scaled(30_000, 5_000)
     environment = lmdb.open(str(cell.directory / "floor"), map_size=1 << 28, **stores.LMDB_FLAGS[cell.sync])
     value = b"v" * 120

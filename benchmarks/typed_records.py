@@ -15,8 +15,6 @@ their results are compared. A figure is the median of the repeats.
 `--baseline` runs this file with another version of streamlog, so it imports none of the other benchmarks.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

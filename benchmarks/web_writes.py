@@ -6,8 +6,6 @@
 The processes are those of `benchmarks.sharing`. The slow disk needs Linux and a C compiler.
 """
 
-from __future__ import annotations
-
 import shutil
 import statistics
 import subprocess
@@ -20,6 +18,7 @@ from typing import Any
 
 from benchmarks import stores
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, UnavailableError
+lazy from benchmarks import sharing
 
 PAUSE_SECONDS = 0.003
 ROUND_SECONDS = 0.2
@@ -34,8 +33,6 @@ def compile_slow_disk(directory: Path) -> None:
 
 @contextmanager
 def _writers(cell: Cell, route: str) -> Iterator[Any]:
-    from benchmarks import sharing  # It imports streamlog.
-
     environment = {}
     if cell.params.get("is_slow"):
         environment["LD_PRELOAD"] = str(cell.shared("slow-disk", compile_slow_disk) / "slow_disk.so")

@@ -6,14 +6,13 @@
 Each generated part is between `<!-- generated: NAME -->` and `<!-- end: NAME -->`. Other text is left alone.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import inspect
 import re
 import runpy
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
@@ -113,6 +112,9 @@ def without_effect(role: str) -> set[str]:
 TOPIC_DEFAULT = r"Default for the topic option (`[\w.]+`)(; -1 means no limit)?\."
 """The description of a cluster option whose row would repeat that of a topic option."""
 
+KAFKA_DEFAULT = r" Kafka(?:'s default| enables this by default)\b.*?\.(?= |$)"
+"""A sentence that would repeat the table of defaults in docs/differences-from-kafka.md."""
+
 
 def options_table(role: str) -> Iterator[str]:
     unused = without_effect(role)
@@ -131,7 +133,10 @@ def options_table(role: str) -> Iterator[str]:
             default = f"**{default}**"
         dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
         allowed = option.allowed.replace('"none", ', "") if role == "share group" else option.allowed
-        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(allowed))} | {cell(option.doc)} |"
+        doc = (
+            re.sub(KAFKA_DEFAULT, "", option.doc) if differs and not role.startswith("share") else option.doc
+        )
+        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(allowed))} | {cell(doc)} |"
     if topic_defaults:
         yield from ("", "These set the default of a [topic option](#topic), and take the same values:", "")
         yield from ("| Option | Kafka name | Topic option |", "|---|---|---|", *topic_defaults)
@@ -146,6 +151,7 @@ ABBREVIATIONS = {
     "a number from ": "",
     "a string of 1 to 32_767 bytes": "string",
     "one of ": "",
+    "None, a callable, a serde, or the name of one": "[serde](guide.md#serialization)",
 }
 """Abbreviations for the tables. docs/options.md explains them once, whereas error messages spell them out."""
 
@@ -233,19 +239,18 @@ def is_raised(error: type[errors.StreamlogError]) -> bool:
     return any(issubclass(other, error) and other.__name__ in names_used() for other in classes())
 
 
-SEE_MESSAGE = "See the message."
+SEE_MESSAGE = ""
+"""The advice for an error whose cause or message says what to do."""
 
 ADVICE = {
     "AuthenticationError": "Check `ssl.ca.location`, and that `security.protocol` matches the listener.",
-    "AuthorizationError": (
-        "Catch it to handle any of its subclasses, which name the resource that needs an ACL."
-    ),
+    "AuthorizationError": SEE_MESSAGE,
     "BrokerNotAvailableError": "Check the host and port in the URL, or start a broker.",
     "SaslAuthenticationError": "Check `sasl.mechanism`, `sasl.username` and `sasl.password`.",
     "UnknownServerError": "See `__cause__` or the Kafka broker's log.",
-    "BrokerIdNotRegisteredError": "Use an id from `cluster.brokers`.",
+    "BrokerIdNotRegisteredError": SEE_MESSAGE,
     "BufferExhaustedError": "Retry later, send more slowly, or increase `buffer_memory` or `max_block_ms`.",
-    "ClosedError": "Open or create a new object. Do not use an object after its `with` block.",
+    "ClosedError": SEE_MESSAGE,
     "ClusterLockedError": (
         '[Share the directory](processes.md) with `shared=True` in every process, open it with `mode="r"`, or '
         "stop that process (`.pid`)."
@@ -255,44 +260,44 @@ ADVICE = {
         "poll."
     ),
     "ConfigError": SEE_MESSAGE,
-    "IncompatibleSchemaError": "Change the fields that `.messages` names, or the subject's compatibility level.",
+    "IncompatibleSchemaError": SEE_MESSAGE,
     "InvalidRecordStateError": "The job may run again. Renew its lock, or increase `record_lock_duration_ms`.",
     "JobFailedError": "Read the cause in the letter's headers, fix the worker and resend the letter.",
     "ShareSessionNotFoundError": "Internal: Kafka clients open a new share session.",
     "InvalidShareSessionEpochError": "Internal: Kafka clients open a new share session.",
     "ShareSessionLimitReachedError": "Internal: Kafka clients retry until a share session is free.",
-    "InvalidSchemaError": "Correct the schema, and register its references first.",
-    "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
+    "InvalidSchemaError": SEE_MESSAGE,
+    "QueryCancelledError": SEE_MESSAGE,
     "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",
     "SchemaRegistryError": SEE_MESSAGE,
     "SchemaRegistryUnavailableError": "Retry later. Groups, streams and sinks retry automatically.",
-    "BenchmarkError": "Fix the pipeline, or change the setting that the message names.",
+    "BenchmarkError": SEE_MESSAGE,
     "ConnectorError": "Fix the cause given in the message, then call `worker.restart(name)`.",
     "CoordinatorLoadInProgressError": "Internal: the client retries.",
-    "CoordinatorNotAvailableError": "Retry.",
+    "CoordinatorNotAvailableError": SEE_MESSAGE,
     "CorruptRecordError": "Run `streamlog verify` to find the extent. Seek past `.offset`, or restore a backup.",
     "CorruptStoreError": "Run `streamlog verify`, and restore a backup.",
     "DeliveryError": "Fix the problem in `__cause__`, then resend the records in `.failed`.",
     "InvalidRequiredAcksError": "Internal: only Kafka clients can send another value.",
     "UnsupportedVersionError": "Upgrade the client or streamlog.",
     "ListenerError": "Use another port (0 picks a free one), or configure authentication.",
-    "ClusterAuthorizationError": "Add an ACL that allows the operation, or ask an administrator to perform it.",
+    "ClusterAuthorizationError": SEE_MESSAGE,
     "GroupAuthorizationError": "Add an ACL that allows READ on the group.",
     "IllegalSaslStateError": "Internal: Kafka clients authenticate once, at the start of a connection.",
     "SecurityDisabledError": "Internal: only Kafka clients manage ACLs and credentials.",
     "DuplicateResourceError": "Internal: only Kafka clients manage credentials.",
     "UnacceptableCredentialError": "Internal: only Kafka clients manage credentials.",
-    "TopicAuthorizationError": "Add an ACL that allows the operation on the topic.",
+    "TopicAuthorizationError": SEE_MESSAGE,
     "TransactionalIdNotFoundError": "Internal: only Kafka clients describe a transactional ID.",
     "InvalidRegularExpressionError": "Internal: only Kafka clients send patterns to the broker.",
     "TransactionalIdAuthorizationError": "Add an ACL that allows WRITE on the transactional id.",
-    "UnsupportedSaslMechanismError": "Use one of the mechanisms listed in the message.",
+    "UnsupportedSaslMechanismError": SEE_MESSAGE,
     "DamagedFileError": "Download or copy the file again. The data before the corruption has been read.",
     "DeserializationError": "Fix the deserializer, or seek to `.next_offset` to skip the record.",
-    "DiskFullError": "Free some disk space, then retry.",
-    "ElectionNotNeededError": "No action is needed.",
+    "DiskFullError": SEE_MESSAGE,
+    "ElectionNotNeededError": SEE_MESSAGE,
     "EligibleLeadersNotAvailableError": "Start one of the partition's brokers.",
-    "FencedInstanceIdError": "Give each member a unique `group_instance_id`.",
+    "FencedInstanceIdError": SEE_MESSAGE,
     "FencedMemberEpochError": "Internal: the client releases its partitions and rejoins.",
     "StaleMemberEpochError": "Internal: the client retries after its next heartbeat.",
     "UnreleasedInstanceIdError": "Close the other member, or wait until its session expires.",
@@ -300,25 +305,25 @@ ADVICE = {
     "FencedLeaderEpochError": "Internal: the client refreshes its metadata and retries.",
     "ForeignThreadError": "Start the thread with `simulation.spawn`.",
     "FetchSessionIdNotFoundError": "Internal: the client falls back to fetching without a session.",
-    "GroupIdNotFoundError": "Use a name from `cluster.groups`.",
-    "GroupMaxSizeReachedError": "Use fewer members, or increase `group_max_size`.",
+    "GroupIdNotFoundError": SEE_MESSAGE,
+    "GroupMaxSizeReachedError": SEE_MESSAGE,
     "GroupSubscribedToTopicError": "Internal: only Kafka clients delete single offsets.",
     "IllegalGenerationError": "Internal: the member rejoins, and a commit raises `CommitFailedError`.",
     "IllegalStateError": SEE_MESSAGE,
     "InconsistentGroupProtocolError": "Give all members a common `group.protocol` and `partition_assignment_strategy`.",
     "IneligibleReplicaError": "Internal: the leader proposes a different ISR.",
     "InvalidGroupIdError": 'Use `cluster.consumer_group("name", ...)`.',
-    "InvalidPartitionsError": "Use at least 1. When adding partitions, use more than the current number.",
+    "InvalidPartitionsError": SEE_MESSAGE,
     "ConcurrentTransactionsError": "Internal: the producer retries.",
     "InvalidProducerIdMappingError": "Close this producer and create a new one.",
-    "InvalidTransactionTimeoutError": "Reduce `transaction_timeout_ms`, or increase `transaction.max.timeout.ms`.",
-    "ProducerFencedError": "Close this producer.",
+    "InvalidTransactionTimeoutError": SEE_MESSAGE,
+    "ProducerFencedError": SEE_MESSAGE,
     "ProducerBusyError": "Keep transactions short, or give each thread its own producer and transactional ID.",
     "VersionConflictError": "Read the key again, decide again, and append with the new version.",
     "TopologyChangedError": (
         "The message describes the change. Rename the store, or rebuild it with `app.reset(name)`."
     ),
-    "RowConflictError": "Run the transaction again, including its calls of `get`.",
+    "RowConflictError": SEE_MESSAGE,
     "TransactionAbortableError": (
         "Retry in a new transaction. A failed `commit()` has already aborted this one, as has leaving the "
         "`with` block with an exception. Otherwise call `abort()` first."
@@ -329,10 +334,10 @@ ADVICE = {
     "UnstableOffsetCommitError": "Internal: the consumer retries.",
     "InvalidRecordError": "Give the record a key. If another record in its batch caused the error, resend it.",
     "InvalidReplicaAssignmentError": SEE_MESSAGE,
-    "InvalidReplicationFactorError": "Use at most the number of brokers, or call `cluster.add_broker()`.",
+    "InvalidReplicationFactorError": SEE_MESSAGE,
     "InvalidRequestError": "This is a bug in the client. Please report it.",
-    "InvalidSessionTimeoutError": "Use a value within the limits, or change the limits in `open`.",
-    "InvalidTimestampError": "Fix the timestamp, which is in milliseconds, or change the topic's limits.",
+    "InvalidSessionTimeoutError": SEE_MESSAGE,
+    "InvalidTimestampError": SEE_MESSAGE,
     "InvalidTopicError": "Use 1 to 249 characters from `a-z A-Z 0-9 . _ -`.",
     "InvalidTxnStateError": "This is a bug in the client. Please report it.",
     "InvalidUpdateVersionError": "Internal: the leader refreshes its state and proposes the change again.",
@@ -343,29 +348,29 @@ ADVICE = {
     "NetworkFileSystemError": "Use a local directory, or set `allow_network_fs` at your own risk.",
     "NewLeaderElectedError": "Internal: the former leader becomes a follower.",
     "NoOffsetForPartitionError": 'Call `seek`, or set `auto_offset_reset` to `"earliest"` or `"latest"`.',
-    "NoReassignmentInProgressError": "No action is needed. The reassignment has finished or was never started.",
-    "NonEmptyGroupError": "Close the group's members first.",
-    "NotAStreamlogDirectoryError": "Use an empty or new directory.",
+    "NoReassignmentInProgressError": SEE_MESSAGE,
+    "NonEmptyGroupError": SEE_MESSAGE,
+    "NotAStreamlogDirectoryError": SEE_MESSAGE,
     "NotControllerError": "Internal: the request is retried.",
     "StaleDirectoryError": "Close the cluster and open the path again.",
     "NotCoordinatorError": "Internal: the client finds the coordinator again and retries.",
     "NotEnoughReplicasAfterAppendError": "Start more brokers. Resending the records can duplicate them.",
     "NotEnoughReplicasError": "Start brokers until enough replicas are in sync, or lower `min.insync.replicas`.",
     "NotLeaderOrFollowerError": "Refresh the metadata and retry, unless the topic was deleted.",
-    "OffsetMetadataTooLargeError": "Use shorter metadata.",
-    "OffsetNotAvailableError": "Retry after a short delay.",
+    "OffsetMetadataTooLargeError": SEE_MESSAGE,
+    "OffsetNotAvailableError": SEE_MESSAGE,
     "OffsetOutOfRangeError": "Use an offset in the range given in the message, or set `auto_offset_reset`.",
     "OutOfOrderSequenceError": "Internal: the producer starts a new epoch and retries.",
     "PolicyViolationError": "To delete records, include `delete` in `cleanup.policy`.",
-    "PreferredLeaderNotAvailableError": "Start that broker, and wait until it is in sync.",
-    "ReadOnlyError": "Make the change in the process that owns the directory, or open it for writing.",
-    "ReadersFullError": "Use fewer concurrent readers, or increase `max_readers`.",
+    "PreferredLeaderNotAvailableError": SEE_MESSAGE,
+    "ReadOnlyError": SEE_MESSAGE,
+    "ReadersFullError": SEE_MESSAGE,
     "RebalanceInProgressError": "Poll to rejoin, then retry. `commit()` does this automatically.",
-    "RecordTooLargeError": "Send a smaller record, or increase `max_request_size` and `max.message.bytes`.",
+    "RecordTooLargeError": SEE_MESSAGE,
     "ReentrantCallError": "In a handler, only call `send`. Wait for its result outside the handler.",
     "ReplicaNotAvailableError": "Internal: the follower retries.",
-    "ResourceNotFoundError": "Check the name.",
-    "SerializationError": "Use the serializer that the message suggests.",
+    "ResourceNotFoundError": SEE_MESSAGE,
+    "SerializationError": SEE_MESSAGE,
     "SimulationStalledError": "Add timeouts to the waits, or add an actor that does what they are waiting for.",
     "SqlError": SEE_MESSAGE,
     "StaleBrokerEpochError": "Internal: the broker registers again.",
@@ -375,14 +380,14 @@ ADVICE = {
         "Shorten retention, call `delete_records`, increase `disk_bytes_max`, or stop the reader named in the message."
     ),
     "StreamProcessingError": "Fix the record or the step named in the message, or set `on_error`.",
-    "StreamlogError": "Catch it to handle any error. It is never raised directly.",
+    "StreamlogError": SEE_MESSAGE,
     "StreamlogTimeoutError": "Check whether the write succeeded before you retry it.",
     "TopicAlreadyExistsError": (
         "Use another name, or pass `exist_ok=True` to accept a topic with matching partitions, replication "
         "factor and options."
     ),
     "TransactionCoordinatorFencedError": "Internal: the new coordinator writes the marker.",
-    "TopicDeletionDisabledError": "Open the cluster with `delete_topic_enable=True`.",
+    "TopicDeletionDisabledError": SEE_MESSAGE,
     "UnknownLeaderEpochError": "Internal: the follower retries.",
     "UnknownMemberIdError": "Internal: the member rejoins, and a commit raises `CommitFailedError`.",
     "UnknownNameError": SEE_MESSAGE,
@@ -391,7 +396,7 @@ ADVICE = {
         "Use a name from `cluster.topics`, create the topic, or open with `auto_create_topics=True`."
     ),
     "UnsupportedCompressionTypeError": 'Use `"zstd"`, which is always available.',
-    "UnsupportedFormatError": "Upgrade streamlog.",
+    "UnsupportedFormatError": SEE_MESSAGE,
     "UnsupportedOperationError": SEE_MESSAGE,
 }
 """Advice for every error that this version raises. The error's docstring gives the cause."""
@@ -780,10 +785,10 @@ def aio_form(blocking: type, aio_class: type, name: str) -> str:
         return "awaited" if inspect.isfunction(blocking_member) else "property, now awaited"
     if not inspect.isfunction(aio_member):
         return "property"
-    if inspect.signature(aio_member).return_annotation == "Statement":
+    returned = inspect.signature(aio_member, annotation_format=Format.STRING).return_annotation
+    if returned == "Statement":
         return "query"
-    is_awaitable = str(inspect.signature(aio_member).return_annotation).startswith("Awaitable")
-    return "awaitable" if is_awaitable else "method"
+    return "awaitable" if str(returned).startswith("Awaitable") else "method"
 
 
 def aio_table() -> Iterator[str]:
@@ -816,12 +821,13 @@ def aio_table() -> Iterator[str]:
 
 
 def clients_table() -> Iterator[str]:
-    """List the clients and their tested features, with the reason for each pair that has no test."""
+    """List the clients, and the reason for each pair of a client and a feature that has no test."""
     matrix = runpy.run_path(str(DOCS.parent / "tests" / "integration" / "clients" / "matrix.py"))
     clients = matrix["CLIENTS"]
     features = matrix["FEATURES"]
     unsupported = matrix["CANNOT"]
-    yield f"The clients are {', '.join(client.title for client in clients.values())}."
+    titles = ", ".join(client.title for client in clients.values())
+    yield f"The clients are {titles}. These features are not tested with all of them:"
     yield ""
     for name, feature in features.items():
         exceptions = [
@@ -829,7 +835,8 @@ def clients_table() -> Iterator[str]:
             for key, client in clients.items()
             if (key, name) in unsupported
         ]
-        yield f"* {feature.title}{''.join(exceptions)}"
+        if exceptions:
+            yield f"* {feature.title}{''.join(exceptions)}"
     yield ""
 
 

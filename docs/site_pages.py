@@ -5,8 +5,6 @@ examples and the changelog, so this script adds those under repository/ and adju
 It also draws Mermaid state diagrams, whose renderer the theme would load from the internet.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import shutil

@@ -15,8 +15,6 @@ counted exactly once, even if the files are rotated, truncated or compressed.
     python examples/log_aggregation.py LOGS/ --data logs-data --crash-after 500   crash; run again to recover
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -17,8 +17,6 @@ and offset of its tick, which lets a consumer detect duplicates. Duplicates in "
 The CSV files are parsed by `price_files.py`, which accepts the formats that spreadsheets export.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import sys

@@ -13,8 +13,6 @@ the order they were published, so all readers end up with the same digest.
     python examples/news_feed.py *.txt --data news-data        keep the feed; readers resume in the next run
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import sys

@@ -9,8 +9,6 @@ program exits and names the option to set. For example, 1.234 could mean 1234, a
 March or April.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 import sys

@@ -2,7 +2,7 @@
 
 import sys
 
-from streamlog.cli import main
+from streamlog.cli import run_as_process
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_as_process())

@@ -4,8 +4,6 @@
 loops that run in C.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import chain, compress

@@ -10,14 +10,12 @@ Example:
     ```
 """
 
-from __future__ import annotations
-
 import builtins
 import os
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import chain, islice
@@ -30,6 +28,7 @@ from streamlog.client.arrow.sql_results import ColumnType
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.rows import Rows
 from streamlog.client.services.internals import AsyncCluster, blocking_of
+from streamlog.dates import date, datetime
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
     DIGITS_MAX,

@@ -16,9 +16,9 @@ meter.count += n  "kafka.server:type=...,name=...,topic=orders" -> meter     sna
 5. Objects that can be numerous, such as partitions and clients, are not registered individually. Collectors
    report them when a snapshot is taken.
 
-Rates are exponentially weighted moving averages, as in Yammer Metrics, the library that Kafka uses. Yammer
-updates them every 5 seconds, while streamlog updates them on each read, which gives the same
-result for a steady rate. A histogram's `Count` covers its whole lifetime, and its other attributes cover the
+Rates are exponentially weighted moving averages, as in Yammer Metrics, the library that Kafka uses. They change
+at a tick every 5 seconds, and are 0 before the first. No thread runs the ticks: a read runs those that are due, and
+spreads the events evenly over them. A histogram's `Count` covers its whole lifetime, and its other attributes cover the
 last 1024 values.
 
 The implementation follows Yammer Metrics 2.2 (EWMA, percentiles), JMX's ObjectName.quote and the Prometheus
@@ -26,12 +26,9 @@ text format. JMX itself and Prometheus histograms are not implemented. Percentil
 the JMX exporter does.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from streamlog.errors import ResourceNotFoundError
 from streamlog.errors.wording import closest
@@ -39,6 +36,7 @@ from streamlog.runtime.activity import EventLog, ProducerCounts
 from streamlog.runtime.clock import Clock
 
 RESERVOIR_VALUES_MAX = 1_024
+TICK_MS = 5_000
 RATE_WINDOW_MS = 30_000
 RATE_STEP_MS = 1_000
 
@@ -68,9 +66,9 @@ class Meter:
         self._rates: dict[str, float] | None = None
 
     def read(self, now_ms: int) -> dict[str, float]:
-        """Update the rates to the monotonic time `now_ms`, and return them with the count."""
+        """Run the ticks up to the monotonic time `now_ms`, and return the rates with the count."""
         count = self.count
-        elapsed_ms = now_ms - self._last_ms
+        elapsed_ms = (now_ms - self._last_ms) // TICK_MS * TICK_MS
         if elapsed_ms > 0:
             recent = (count - self._last_count) * 1_000 / elapsed_ms
             before = self._rates
@@ -80,7 +78,7 @@ class Meter:
                 else before[name] + (recent - before[name]) * -math.expm1(-elapsed_ms / window_ms)
                 for name, window_ms in _RATES.items()
             }
-            self._last_ms, self._last_count = now_ms, count
+            self._last_ms, self._last_count = self._last_ms + elapsed_ms, count
         life_ms = now_ms - self._start_ms
         rates = self._rates or dict.fromkeys(_RATES, 0.0)
         return {"Count": count, "MeanRate": count * 1_000 / life_ms if life_ms > 0 else 0.0, **rates}
@@ -164,13 +162,11 @@ class WindowedRate:
         return (total - before) * 1_000 / max(1, elapsed_ms)
 
 
-Reading = tuple[str, "dict[str, float]"]
+type Reading = tuple[str, "dict[str, float]"]
 """A full MBean name and its attributes."""
 
-Collector = Callable[[int], Iterable[Reading]]
+type Collector = Callable[[int], Iterable[Reading]]
 """A function that reports unregistered metrics. Each snapshot calls it with the monotonic time in ms."""
-
-_Metric = TypeVar("_Metric", Meter, Timer)
 
 
 class MetricsRegistry:
@@ -238,7 +234,7 @@ class MetricsRegistry:
                 values.setdefault(name, {}).update(attributes)
         return Metrics(values)
 
-    def _add(self, mbean: str, tags: Mapping[str, object], metric: _Metric) -> _Metric:
+    def _add[Metric: (Meter, Timer)](self, mbean: str, tags: Mapping[str, object], metric: Metric) -> Metric:
         texts = {name: str(value) for name, value in tags.items()}
         name = full_name(mbean, texts)
         _, present = self._metrics.setdefault(name, (texts, metric))

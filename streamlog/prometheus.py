@@ -1,19 +1,15 @@
 """A collector for prometheus-client, which the `metrics` extra installs."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from prometheus_client import Metric
 
 from streamlog.client.services.internals import backend_of, blocking_of, is_remote
 from streamlog.metrics import Metrics, full_name
 from streamlog.runtime.http_server import require
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-    from streamlog.aio.cluster import Cluster as AsyncCluster
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.aio.cluster import Cluster as AsyncCluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 __all__ = ["Collector"]
 

@@ -8,15 +8,12 @@
    leaves a record untracked if it holds only bytes, strings and numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-if TYPE_CHECKING:
-    from datetime import datetime
+from streamlog.dates import datetime
 
 NO_OFFSET = -1
 NO_TIMESTAMP = -1
@@ -24,7 +21,9 @@ NO_LEADER_EPOCH = -1
 
 Headers = tuple[tuple[str, bytes | None], ...]
 # `Sequence[object]` is the type that mypy infers for the values of a dict that mixes strings and bytes.
-HeadersLike = Mapping[str, str | bytes | Sequence[object] | None] | Iterable[tuple[str, str | bytes | None]]
+type HeadersLike = (
+    Mapping[str, str | bytes | Sequence[object] | None] | Iterable[tuple[str, str | bytes | None]]
+)
 """The headers of a record that is being sent. String values are encoded as UTF-8."""
 
 # The types of the keys and values that are read, and of those that are sent.

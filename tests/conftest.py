@@ -11,8 +11,6 @@ With PYTHONDONTWRITEBYTECODE set, each of about two hundred subprocesses would s
 recompiling the library. They share a temporary bytecode cache instead, which keeps the checkout clean.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests for constructing, printing and joining `Columns`."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

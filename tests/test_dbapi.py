@@ -1,7 +1,5 @@
 """The DB-API module follows PEP 249, and works with pandas."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest
@@ -73,7 +71,7 @@ def test_rollback_does_not_pretend_to_undo(connection):
 
 def test_result_warnings_are_python_warnings(connection):
     with pytest.warns(dbapi.Warning, match="2 values became NULL"):
-        connection.cursor().execute("SELECT EXTRACTJSONFIELD(page, '$.a') FROM clicks")
+        connection.cursor().execute("SELECT SQRT(1 - ms) FROM clicks")
 
 
 def test_connection_closes_only_the_cluster_that_it_opened(tmp_path):

@@ -1,7 +1,5 @@
 """The package's description has no links that work only in the repository."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

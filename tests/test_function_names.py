@@ -1,7 +1,5 @@
 """Public functions carry the names under which users call them."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 import pydoc

@@ -10,8 +10,6 @@ and the inlined loops of `any` and `all`.
 Move such a loop into its own function. The interrupt then propagates from the call, which the handler covers.
 """
 
-from __future__ import annotations
-
 import dis
 import signal
 import threading

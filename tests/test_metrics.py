@@ -1,7 +1,5 @@
 """Tests for counters, rates and histograms with Kafka's metric names."""
 
-from __future__ import annotations
-
 import math
 import random
 import statistics
@@ -97,6 +95,15 @@ def test_rate_does_not_depend_on_how_often_it_is_read() -> None:
         readings.append(registry.snapshot().value(MESSAGES_IN, "OneMinuteRate"))
     assert readings == pytest.approx([readings[0]] * 3)
     assert readings[0] == pytest.approx(400 * math.exp(-1))
+
+
+def test_rates_tick_every_five_seconds(registry: MetricsRegistry, clock: ManualClock) -> None:
+    registry.meter(MESSAGES_IN).count += 1_000
+    rates = []
+    for step_ms in 10, 4_989, 1, 4_999, 1:
+        clock.advance(step_ms)
+        rates.append(registry.snapshot().value(MESSAGES_IN, "OneMinuteRate"))
+    assert rates == pytest.approx([0, 0, 200, 200, 200 * math.exp(-5 / 60)])
 
 
 def test_reading_twice_in_one_millisecond_is_harmless(registry: MetricsRegistry, clock: ManualClock) -> None:

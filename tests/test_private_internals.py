@@ -6,14 +6,11 @@ The search does not know types. It misses a computed name, and a private attribu
 defines the same name itself. Add such a name to `SHARED_NAMES`.
 """
 
-from __future__ import annotations
-
 import _socket
 import _thread
 import argparse
 import ast
 import asyncio
-import ctypes
 import dis
 import importlib
 import multiprocessing.pool
@@ -87,7 +84,7 @@ MAY_USE_PRIVATE_NAMES = {
     "cluster/sharing/link.py": {"_is_owned"},
     "cluster/sharing/sockets.py": {"_accept", "_socket"},
     "runtime/__init__.py": {"_at_fork_reinit", "_is_owned", "_thread"},
-    "runtime/hooks/forks.py": {"_MainProcess", "_PyParkingLot_AfterFork", "_is_owned"},
+    "runtime/hooks/forks.py": {"_MainProcess", "_is_owned"},
     "runtime/hooks/pollers.py": {"_get_running_loop"},
     "runtime/imports.py": {"_bootstrap", "_initializing", "_module_locks"},
     "runtime/platform/posix_sockets.py": {"_socket"},
@@ -408,7 +405,3 @@ def test_parser_exposes_its_actions():
 
 def test_base_executable_exists():
     assert os.path.isfile(sys._base_executable)
-
-
-def test_table_of_waiting_threads_can_be_cleared():
-    assert hasattr(ctypes.pythonapi, "_PyParkingLot_AfterFork")

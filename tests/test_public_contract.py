@@ -3,8 +3,6 @@
 `tests/promises` checks that all of the names exist.
 """
 
-from __future__ import annotations
-
 import inspect
 import pickle
 import pydoc
@@ -21,7 +19,6 @@ import streamlog
 import streamlog.aio
 from streamlog import Record, TopicPartition
 from streamlog.errors import ConfigError
-from tests.promises.interface import imported_for_types
 
 
 def test_exported_names_exist_and_are_unique() -> None:
@@ -89,6 +86,28 @@ def test_program_that_only_writes_does_not_load_consumers(tmp_path: Path) -> Non
     assert (done.returncode, done.stderr) == (0, "")
 
 
+MODULES_MAX = 240
+SHORT_SCRIPT = """
+import dataclasses, sys, streamlog
+
+@dataclasses.dataclass
+class Order:
+    item: str
+
+with streamlog.open(sys.argv[1], sync="off", log_cleaner_enable=False) as cluster:
+    cluster.declare_topic("orders", key=str, value=Order, partitions=2).write(Order("tea"), key="alice")
+print(*sys.modules)
+"""
+
+
+def test_script_that_writes_one_record_loads_few_modules(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", SHORT_SCRIPT, str(tmp_path)]
+    subprocess.run(command, capture_output=True, check=True)
+    loaded = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+    assert sum(name.startswith("streamlog") for name in loaded) <= MODULES_MAX
+    assert {"streamlog.client.declarations.declaration_checks", "hashlib", "zoneinfo"}.isdisjoint(loaded)
+
+
 def _public() -> dict[str, object]:
     """Return every public object that supports `help()`, keyed by qualified name."""
     found: dict[str, object] = {}
@@ -112,16 +131,10 @@ def test_help_works_for_every_public_name() -> None:
 
 
 def test_type_hints_resolve_for_every_public_name() -> None:
-    """Include the names imported only for type checking, as documentation tools do."""
-    guarded: dict[str, dict[str, object]] = {}
     for name, what in PUBLIC.items():
         function = what.fget if isinstance(what, property) else what
-        if not isinstance(function, FunctionType):
-            continue
-        module = function.__module__
-        if module not in guarded:
-            guarded[module] = imported_for_types(module)
-        assert "return" in typing.get_type_hints(function, localns=guarded[module]), name
+        if isinstance(function, FunctionType):
+            assert "return" in typing.get_type_hints(function), name
 
 
 def test_dir_lists_only_public_names() -> None:

@@ -1,7 +1,5 @@
 """Records are immutable, picklable and cheap to construct, and have a short repr."""
 
-from __future__ import annotations
-
 import pickle
 
 import msgspec

@@ -1,7 +1,5 @@
 """The garbage collector frees reference cycles that pass through objects that streamlog returns."""
 
-from __future__ import annotations
-
 import copy
 import gc
 import pickle

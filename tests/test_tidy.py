@@ -4,10 +4,9 @@ Each rule is a function that takes a path, a syntax tree and source code, and yi
 examples that each rule must reject. The layers are checked by `lint-imports`; see pyproject.toml.
 """
 
-from __future__ import annotations
-
 import ast
 import re
+import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import accumulate
@@ -15,12 +14,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.imports import names_used_at_run_time
+
 pytestmark = pytest.mark.usefixtures("without_gc")  # It would traverse the syntax trees again and again.
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
 CIRCLE_MODULES_MAX = 35
 """The most modules that may import each other in a circle, counting imports for types."""
+LAYERS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["importlinter"][
+    "contracts"
+][0]
+UPWARD_IMPORTS = {tuple(line.split(" -> ")) for line in LAYERS["ignored_imports"]}
 
 # For each module, the files or folders (ending in "/") that may import it, and the reason for the limit.
 IMPORT_ONLY_IN = {
@@ -98,27 +103,29 @@ def nodes_of(tree: ast.Module) -> list[ast.AST]:
 
 @cache
 def imports(path: str, tree: ast.Module) -> list[tuple[str, int, bool, bool]]:
-    """Return each import as (dotted target, line, is at module level, is for type checking only)."""
-    nodes = nodes_of(tree)
-    typing_only = {
-        id(inner)
-        for node in nodes
-        if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)
-        for inner in ast.walk(node)
-    }
+    """Return each import as (dotted target, line, runs with its module, is for types only)."""
+    used = names_used_at_run_time(tree)
     package = ["streamlog", *Path(path).parent.parts]
-    at_top = {id(node) for node in tree.body}
     found: list[tuple[str, int, bool, bool]] = []
-    for node in nodes:
-        top = id(node) in at_top
-        only = id(node) in typing_only
-        if isinstance(node, ast.Import):
-            found += [(alias.name, node.lineno, top, only) for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
+    for node in nodes_of(tree):
+        if not isinstance(node, (ast.Import, ast.ImportFrom)):
+            continue
+        base = []
+        if isinstance(node, ast.ImportFrom):
             stem = package[: len(package) - node.level + 1] if node.level else []
-            base = ".".join([*stem, *(node.module or "").split(".")]).strip(".")
-            found += [(f"{base}.{alias.name}", node.lineno, top, only) for alias in node.names]
+            base = [*stem, *filter(None, [node.module])]
+        for alias in node.names:
+            name = alias.asname or alias.name.partition(".")[0]
+            is_eager = node in tree.body and not node.is_lazy
+            found.append(
+                (".".join([*base, alias.name]), node.lineno, is_eager, node.is_lazy and name not in used)
+            )
     return found
+
+
+def is_upward(path: str, target: str) -> bool:
+    module = f"streamlog/{path[:-3]}".removesuffix("/__init__").replace("/", ".")
+    return any((module, name) in UPWARD_IMPORTS for name in (target, target.rpartition(".")[0]))
 
 
 def place_of(path: str) -> str:
@@ -138,7 +145,11 @@ def banned_imports(path: str, tree: ast.Module, source: str) -> Iterator[str]:
         if places != ["/"] and not allowed_in(path, places):
             yield f"{path}:{line}: {module} only in {places or 'no module'}: {reason}"
         if top and module in HEAVY and not path.startswith(HEAVY_ALLOWED):
-            yield f"{path}:{line}: import {module} where it is needed: `import streamlog` is light"
+            yield f"{path}:{line}: make the import of {module} lazy: `import streamlog` is light"
+        if top and is_upward(path, target):
+            yield f"{path}:{line}: make the import of {target} lazy: it points upward"
+        if module == "__future__":
+            yield f"{path}:{line}: annotations are evaluated lazily without it"
         if place_of(path) == "core" and module in NOT_IN_CORE and not typing_only:
             yield f"{path}:{line}: core is without I/O: no {module}"
         if module == "random" and target not in ("random", "random.Random"):
@@ -311,7 +322,7 @@ def import_graph(sources: dict[str, str]) -> dict[str, set[str]]:
             continue
         found = set()
         for target, _, _, typing_only in imports(path, parsed(source)):
-            if not typing_only:
+            if not typing_only and not is_upward(path, target):
                 found |= modules.intersection(accumulate(target.split("."), "{}.{}".format))
         graph[names[path]] = found - {names[path]}
     return graph
@@ -347,7 +358,7 @@ def graph_with_types(sources: dict[str, str]) -> dict[str, set[str]]:
     for path, source in sources.items():
         for target, *_ in imports(path, parsed(source)):
             module = target if target in graph else target.rpartition(".")[0]
-            if module in graph:
+            if module in graph and not is_upward(path, target):
                 graph[names[path]].add(module)
     return graph
 
@@ -382,7 +393,7 @@ def test_circles_through_types_are_small() -> None:
 
 def test_circles_through_types_are_detected() -> None:
     sources = {
-        "a.py": "if TYPE_CHECKING:\n    from streamlog.b import X",
+        "a.py": "lazy from streamlog.b import X",
         "b/__init__.py": "def f():\n    from streamlog import a, c",
         "c.py": "import os",
     }
@@ -425,6 +436,8 @@ BAD = [
     (banned_imports, "storage/log.py", "import lmdb"),
     (banned_imports, "storage/log.py", "import pickle"),
     (banned_imports, "broker/broker.py", "import secrets"),
+    (banned_imports, "broker/broker.py", "from __future__ import annotations"),
+    (banned_imports, "client/cluster/sql.py", "from streamlog.sql import session"),
     (banned_imports, "client/producing/producer.py", "def f():\n    import logging"),
     (banned_imports, "client/producing/producer.py", "import json"),
     (banned_imports, "client/producing/producer.py", "from concurrent.futures import Future"),
@@ -454,7 +467,7 @@ BAD = [
 GOOD = [
     (banned_imports, "runtime/clock.py", "import time"),
     (banned_imports, "runtime/__init__.py", "import threading, random"),
-    (banned_imports, "client/producing/producer.py", "def f():\n    import json"),
+    (banned_imports, "client/producing/producer.py", "lazy import json"),
     (banned_calls, "broker/broker.py", "import random\nx = random.Random(7).choice([1])"),
     (banned_calls, "cli/main.py", "print(1)"),
     (sizes, "broker/broker.py", "x = 1\n" * 2000),
@@ -480,10 +493,10 @@ def test_every_rule_has_a_bad_example() -> None:
 
 
 def test_import_cycles_are_detected() -> None:
-    lazy = {"a.py": "def f():\n    from streamlog.b import x", "b.py": "from . import a"}
+    lazy = {"a.py": "lazy from streamlog.b import x\ndef f():\n    x()", "b.py": "from . import a"}
     assert find_cycle(import_graph(lazy)) == ["streamlog.a", "streamlog.b", "streamlog.a"]
     typed = {
-        "a.py": "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import streamlog.b",
+        "a.py": "lazy from streamlog.b import X\ndef f(x: X): ...",
         "b.py": lazy["b.py"],
     }
     assert find_cycle(import_graph(typed)) == []

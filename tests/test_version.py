@@ -1,7 +1,5 @@
 """The package and the project metadata have the same version."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

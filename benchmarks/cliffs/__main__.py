@@ -5,8 +5,6 @@ rows are multiples of `plain`, or of `singly` for variants of small batches. A c
 baseline, and the best repeat of each counts. The exit status is 1 if a multiple is above 3.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -1,7 +1,5 @@
 """The choices that are compared. The plain one is a dataclass, written in batches to four partitions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal

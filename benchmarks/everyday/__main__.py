@@ -3,8 +3,6 @@
 python -m benchmarks.everyday [--baseline NAME PYTHON] [--seconds 200]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

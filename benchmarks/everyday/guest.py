@@ -1,7 +1,5 @@
 """The operations of a guest. They use only the public API, so that earlier versions can run them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

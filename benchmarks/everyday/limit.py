@@ -1,7 +1,5 @@
 """The limit of a shared directory's design in Python: one LMDB commit and one sync for all waiting clients."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

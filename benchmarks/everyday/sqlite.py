@@ -1,7 +1,5 @@
 """The same operations in SQLite, with WAL and `synchronous=FULL`."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The timing loops and helper processes that all systems use."""
 
-from __future__ import annotations
-
 import multiprocessing
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compare the result of a query with what DuckDB computes from the same events."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

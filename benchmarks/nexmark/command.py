@@ -1,7 +1,5 @@
 """The `python -m benchmarks nexmark [QUERY ...]` command, which prints its results as Markdown tables."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The first job warms the JVM up, and gives the total CPU time and the memory. Eac
 again, and subtracts the time of the same job without events. CPU times also exclude planning and JIT compilation.
 """
 
-from __future__ import annotations
-
 import subprocess
 import zlib
 from pathlib import Path

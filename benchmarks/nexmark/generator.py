@@ -14,8 +14,6 @@ A topic has no end that would close its last windows. Each kind of event therefo
 events that are a minute later than all others and have negative IDs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 

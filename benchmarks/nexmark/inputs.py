@@ -5,8 +5,6 @@ CACHE/nexmark/WORKLOAD/lines/            JSON lines, which Flink reads and the o
                        streamlog-N/      a cluster whose topics have N partitions, copied for each query
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

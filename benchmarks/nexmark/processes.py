@@ -1,7 +1,5 @@
 """Start a contestant's process, read its reports and measure its memory."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """A sampling profiler that measures CPU time, so that neither waits nor many small calls distort it."""
 
-from __future__ import annotations
-
 import gc
 import linecache
 import signal

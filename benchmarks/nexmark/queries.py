@@ -1,7 +1,5 @@
 """The Nexmark queries, in the forms that the suite for Flink SQL uses. streamlog and Flink run the same text."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 COLUMNS = {

@@ -1,7 +1,5 @@
 """Run one query in its own streamlog process, with the default settings: exactly once and `sync="full"`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

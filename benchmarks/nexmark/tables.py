@@ -1,7 +1,5 @@
 """Summarize the runs of the Nexmark queries as Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The stream processors that `benchmarks.streams` compares with. Each runs in its own environment."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -8,8 +8,6 @@ The extension is loaded once per process and is bound to the first import of str
 removed from `sys.modules` and imported again, the later copy runs in pure Python.
 """
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 from types import ModuleType

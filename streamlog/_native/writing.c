@@ -465,9 +465,9 @@ int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Co
 }
 
 PyDoc_STRVAR(write_encoded_doc,
-             "write_encoded(writer, topic, partition, state, encoded, count, newest_ms, wall_ms, producer_id, producer_state)\n\n"
+             "write_encoded(writer, topic, partition, state, encoded, count, newest_ms, wall_ms[, producer_id, producer_state])\n\n"
              "Append an encoded batch and replace its producer's state, if the partition still has `state`. Return a tuple\n"
-             "with the result, or None to leave the batch to Python. The caller must advance the broker afterwards.");
+             "with the result, or None to leave the batch to Python. The caller checks the keys, and advances the broker afterwards.");
 
 static PyObject *write_encoded(PyObject *module, PyObject *args) {
     (void)module;
@@ -475,13 +475,12 @@ static PyObject *write_encoded(PyObject *module, PyObject *args) {
     long long newest_ms, wall_ms;
     Turn turn = {.defers_wakeups = 1};
     Draft draft = {0};
-    if (!PyArg_ParseTuple(args, "OOOOSnLLOO", &writer, &topic, &partition, &state, &encoded, &draft.count, &newest_ms, &wall_ms,
+    if (!PyArg_ParseTuple(args, "OOOOSnLL|OO", &writer, &topic, &partition, &state, &encoded, &draft.count, &newest_ms, &wall_ms,
                           &turn.producer_id, &turn.producer_state)) return NULL;
     RETURN_NONE_UNLESS(!is_unnoticed_child && writes_alone(writer));
     turn.writer = (Writer *)writer, turn.wall_ms = wall_ms, draft.newest_ms = newest_ms;
     Written written = {0};
     int is_written = begin_turn(&turn, topic, partition) && of_partition(&turn, &Partition_state) == state
-                     && of_partition(&turn, &Partition_needs_keys) == Py_False /* Python decodes the keys, and decides updates */
                      && copy_encoded(&draft, encoded) && write_in(&turn, &draft, &written);
     drop(&draft);
     end_turn(&turn);

@@ -4,8 +4,6 @@ The body of a coroutine cannot do that. It never runs if the caller does not awa
 the caller passes it to `asyncio.shield` or `asyncio.gather`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
 from inspect import iscoroutinefunction

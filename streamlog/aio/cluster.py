@@ -7,17 +7,16 @@ cluster, reading such an attribute makes a request that blocks the event loop.
 Invariant: a cluster belongs to the event loop in which it was opened, and its threads end with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextvars import copy_context
+from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Literal, cast, overload
+from typing import Any, Literal, Never, Self, Unpack, cast, overload
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.call_hooks import methods_outside_transact
@@ -27,13 +26,12 @@ from streamlog.aio.group import ConsumerGroup, early_stop
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import LoopProcessWorker, in_loop, in_thread
 from streamlog.aio.producer import Producer
-from streamlog.aio.row_updates import update_row
+from streamlog.aio.row_commits import transact, update_row, update_rows
 from streamlog.aio.schemas import SchemaRegistry
 from streamlog.aio.share_consumer import ShareConsumer
 from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
 from streamlog.aio.topic_reading import FollowedRecords, read_records
-from streamlog.aio.transacting import transact
 from streamlog.aio.waiting import Workers, listener_thread
 from streamlog.aio.writes import WriteQueue
 from streamlog.backends.connecting import connect as blocking_connect
@@ -42,6 +40,7 @@ from streamlog.backends.remote import KAFKA
 from streamlog.client import signatures
 from streamlog.client.cluster.brokers import Brokers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
+from streamlog.client.cluster_core import check_open
 from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
@@ -52,12 +51,7 @@ from streamlog.client.handles import (
     Deletion,
     Formats,
     Handle,
-    K,
-    NoneT,
-    RowT,
-    T,
     TopicList,
-    V,
     formats_of,
 )
 from streamlog.client.partition import Partition as BlockingPartition
@@ -82,23 +76,19 @@ from streamlog.client.topic_metadata import TopicInfo
 from streamlog.client.topics.topic import Topic as BlockingTopic
 from streamlog.client.topics.topic import records_of
 from streamlog.client.topics.topic_reading import DecodingPolicy, check_selection
+from streamlog.dates import datetime
 from streamlog.metrics import Metrics
 from streamlog.record import HeadersLike, Record, RecordMetadata
 from streamlog.runtime.nonblocking import NeedsThread, attempt
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-    from typing import Self, Unpack
-
-    from streamlog.client.admin import Listener
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.flow import Flow
-    from streamlog.client.cluster.inspecting import Console
-    from streamlog.client.cluster.partition_states import PartitionState
-    from streamlog.client.transact.table_transaction import TableTransaction
-    from streamlog.config.keywords import OpenOptions, TopicOptions
-    from streamlog.runtime.activity import Event
-    from streamlog.storage.cleaner_report import CleanerReport
+lazy from streamlog.client.admin import Listener
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.flow import Flow
+lazy from streamlog.client.cluster.inspecting import Console
+lazy from streamlog.client.cluster.partition_states import PartitionState
+lazy from streamlog.client.transact.table_transaction import TableTransaction
+lazy from streamlog.config.keywords import OpenOptions, TopicOptions
+lazy from streamlog.runtime.activity import Event
+lazy from streamlog.storage.cleaner_report import CleanerReport
 
 
 def connect(url: str, **options: Any) -> Opening:
@@ -209,7 +199,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         return self._blocking.__reduce__()  # it raises an error with advice
 
     async def __aenter__(self) -> Self:
-        self._blocking._check_open()
+        check_open(self._blocking)
         return self
 
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
@@ -484,7 +474,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             The share group. It is created, and its options are stored, by the first call that you await on it
                 or on one of its consumers.
         """
-        self._blocking._check_open()
+        check_open(self._blocking)
         blocking = BlockingShareGroup(self._blocking, group_id, topics, config, options)
         return ShareGroup(self._workers, blocking, self._consumers.setdefault)
 
@@ -662,7 +652,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         """
         return await self._workers.call(self._blocking.flow)
 
-    async def transact(self, function: Callable[[TableTransaction], T]) -> T:
+    async def transact[T](self, function: Callable[[TableTransaction], T]) -> T:
         """Store all writes of `function(transaction)` in one commit. See `streamlog.Cluster.transact`.
 
         The function is a plain one, and runs in a thread. If the task is cancelled, its writes may still be stored.
@@ -764,7 +754,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
 
 @methods_outside_transact
-class Topic(TopicInfo[K, V]):
+class Topic[K = Any, V = Any](TopicInfo[K, V]):
     """The asyncio version of `streamlog.Topic`.
 
     Get one from `cluster.topic()` or `cluster.create_topic()`. `topic[0]` is the first partition, and
@@ -823,7 +813,10 @@ class Topic(TopicInfo[K, V]):
             self._workers.check_open()
             writes = component_of(records.cluster, WriteQueue, self._workers)
             return await writes.put(records, value, key, headers, partition, timestamp)
-        write = partial(records.write, value, key, headers, partition, timestamp)
+
+        def write() -> RecordMetadata:
+            return records.store(records.prepared(value, key, headers), partition, timestamp)
+
         return await self._workers.submit(partial(copy_context().run, write), waits=True)
 
     @overload
@@ -878,7 +871,7 @@ class Topic(TopicInfo[K, V]):
     @overload
     async def get(self, key: K) -> V | None: ...
     @overload
-    async def get(self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
+    async def get[RowT, T](self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table, or `default`. See `streamlog.Topic.get`."""
         if self._workers.must_yield():
@@ -887,13 +880,13 @@ class Topic(TopicInfo[K, V]):
         records = records_of(self._blocking)
         if records.has_had_lookup:
             try:
-                return attempt(records.rows.get, key, default)
+                return attempt(records.current_rows.get, key, default)
             except NeedsThread:
                 pass
         context = copy_context()  # it identifies the task's transaction and its `process` worker
         return await self._workers.submit(partial(context.run, self._blocking.get, key, default), waits=True)
 
-    async def items(
+    async def items[RowT](
         self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
     ) -> list[tuple[K, RowT]]:
         """Return a snapshot of a table's rows. See `streamlog.Topic.items`.
@@ -902,7 +895,7 @@ class Topic(TopicInfo[K, V]):
         """
         topic = cast("Topic", self)
         policy = DecodingPolicy("items", on_error)
-        read = partial(copy_context().run, lambda: list(records_of(topic._blocking).rows.items()))
+        read = partial(copy_context().run, lambda: list(records_of(topic._blocking).current_rows.items()))
         items = []
         for batch in await topic._workers.submit(read, waits=True):
             if isinstance(batch, list):
@@ -911,8 +904,14 @@ class Topic(TopicInfo[K, V]):
                 await result
         return items
 
+    async def find[RowT](self: Handle[Any, RowT | None], /, **fields: Any) -> list[tuple[K, RowT]]:
+        """Return the rows of a table whose fields equal the given values. See `streamlog.Topic.find`."""
+        topic = cast("Topic", self)
+        read = partial(copy_context().run, partial(topic._blocking.find, **fields))
+        return await topic._workers.submit(read, waits=True)
+
     @overload
-    async def update(
+    async def update[RowT, NoneT: None = Never](
         self: Handle[Any, RowT | None],
         key: K,
         function: Callable[
@@ -923,7 +922,7 @@ class Topic(TopicInfo[K, V]):
         renew: bool | None = None,
     ) -> RowT | NoneT: ...
     @overload
-    async def update(
+    async def update[RowT, NoneT: None = Never](
         self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT], Awaitable[RowT | Deletion[NoneT]] | RowT | Deletion[NoneT]],
@@ -940,6 +939,17 @@ class Topic(TopicInfo[K, V]):
         function has returned, its result may still be stored.
         """
         return await update_row(self._workers, records_of(self._blocking), key, function, default, renew)
+
+    async def update_all[RowT](
+        self: Handle[Any, RowT | None],
+        function: Callable[[K, RowT], Awaitable[RowT | Deletion[Any]] | RowT | Deletion[Any]],
+    ) -> int:
+        """Correct or migrate every row of a table, and return how many changed. See `streamlog.Topic.update_all`.
+
+        The function runs in the event loop, and may be a coroutine function. It is called for one row at a time.
+        """
+        topic = cast("Topic", self)
+        return await update_rows(topic._workers, records_of(topic._blocking), function)
 
     async def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.
@@ -973,7 +983,7 @@ class Topic(TopicInfo[K, V]):
         key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
-        latest: bool = False,
+        latest: bool | None = None,
         skip_resent: bool = False,
     ) -> Any:
         """Read the topic's committed records into an Arrow table, in a worker thread.
@@ -987,7 +997,7 @@ class Topic(TopicInfo[K, V]):
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
             end: The offset or time to stop before. Defaults to the current end.
             latest: Whether to keep only the latest record of each key, omitting deleted keys and records
-                without a key.
+                without a key. This is the default for a table. Pass False for its history.
             skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:

@@ -1,10 +1,8 @@
 """The asyncio consumer, which exposes the blocking consumer's methods through `ConsumerCalls`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Generic, NoReturn
+from typing import Any, Generic, NoReturn, Self
 
 from streamlog.aio.call_hooks import methods_outside_transact, notes_caller
 from streamlog.aio.consumer_calls import ConsumerCalls, Handler
@@ -20,14 +18,10 @@ from streamlog.client.consuming.offsets import (
 from streamlog.client.handles import OMITTED, TopicList
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
+from streamlog.dates import datetime
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from typing import Self
-
-    from streamlog.columns import Columns
-    from streamlog.config.durations import Seconds
+lazy from streamlog.columns import Columns
+lazy from streamlog.config.durations import Seconds
 
 
 @methods_outside_transact

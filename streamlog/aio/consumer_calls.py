@@ -17,13 +17,11 @@ Invariants:
  3. Between attempts, iteration returns decoded records without leaving the loop's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from streamlog.aio.waiting import ListenerThread, Workers, WouldBlock, listener_thread
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -32,9 +30,7 @@ from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
 from streamlog.runtime.hooks.pollers import current_poller
 
-ResultT = TypeVar("ResultT")
-ConsumerT = TypeVar("ConsumerT")
-Handler = Callable[[list[TopicPartition]], Any]
+type Handler = Callable[[list[TopicPartition]], Any]
 
 ITERATION_RECORDS_MAX: Final = 500
 ITERATION_SECONDS_MAX: Final = 0.05
@@ -43,7 +39,7 @@ ATTEMPT_SECONDS_MAX: Final = 60
 """Limit on the timeout of one attempt, since the blocking consumer warns about very long timeouts."""
 
 
-class SerialCalls(ABC, Generic[ConsumerT]):
+class SerialCalls[ConsumerT](ABC):
     """Runs the calls that tasks make on one consumer of either kind, one call at a time."""
 
     def __init__(self, workers: Workers, make: Callable[[], ConsumerT]) -> None:
@@ -65,7 +61,7 @@ class SerialCalls(ABC, Generic[ConsumerT]):
 
     # -- serializing calls ---------------------------------------------------------------------------------
 
-    async def run(
+    async def run[ResultT](
         self,
         work: Callable[[ConsumerT], ResultT],
         undo: Callable[[ResultT], None] | None = None,
@@ -113,7 +109,9 @@ class SerialCalls(ABC, Generic[ConsumerT]):
     def _wake_running_call(self) -> None:
         """Wake the running call if it is waiting for records, so that it releases the consumer."""
 
-    def _after_cancel(self, done: asyncio.Future[ResultT], undo: Callable[[ResultT], None] | None) -> None:
+    def _after_cancel[ResultT](
+        self, done: asyncio.Future[ResultT], undo: Callable[[ResultT], None] | None
+    ) -> None:
         if undo is None or done.cancelled() or done.exception() is not None:
             self.call_lock.release()
             return
@@ -132,7 +130,7 @@ class SerialCalls(ABC, Generic[ConsumerT]):
     def _get_or_create(self) -> ConsumerT:
         """Return the blocking consumer. This runs in a thread, before each call."""
 
-    def note_loop(self) -> None:
+    def note_loop(self) -> None:  # noqa: B027 (optional)
         """Note that the task which called the last poll has begun a loop over its list."""
 
     def _begin_polling(self) -> None:
@@ -189,7 +187,9 @@ class ConsumerCalls(SerialCalls[Consumer]):
 
     # -- reading ---------------------------------------------------------------------------------------------
 
-    async def poll(self, wait_ms: int, poll: Callable[[Consumer, float], list[ResultT]]) -> list[ResultT]:
+    async def poll[ResultT](
+        self, wait_ms: int, poll: Callable[[Consumer, float], list[ResultT]]
+    ) -> list[ResultT]:
         """Call `poll(consumer, seconds_left)` until it returns a result, waiting in the loop in between."""
         self._begin_polling()
         try:
@@ -230,7 +230,7 @@ class ConsumerCalls(SerialCalls[Consumer]):
         self.next_attempt_at = monotonic_seconds() + ITERATION_SECONDS_MAX
         return self._received(found)[0] if found else None
 
-    def _received(self, found: list[ResultT]) -> list[ResultT]:
+    def _received[ResultT](self, found: list[ResultT]) -> list[ResultT]:
         """Note that the current task has the records of a poll, and return them."""
         if found and self.blocking is not None:
             engine_of(self.blocking).poller = current_poller()

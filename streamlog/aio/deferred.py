@@ -7,11 +7,9 @@ Invariant: `batching` is resolved exactly once, with the result of the blocking 
 prevented batching.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.aio.missing_await import NeedsAwait
 from streamlog.client.handles import Handle, name_of
@@ -21,11 +19,9 @@ from streamlog.client.producing.producer import tombstones_of
 from streamlog.client.producing.producer_batch import SendFuture, SentMany, joined
 from streamlog.client.producing.watched_topics import send_outgoing
 from streamlog.record import Record, RecordMetadata
-
-if TYPE_CHECKING:
-    from streamlog.aio.producer import Producer
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.config.durations import Seconds
+lazy from streamlog.aio.producer import Producer
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.config.durations import Seconds
 
 PORTION_RECORDS_MAX: Final = 1000
 PORTION_BYTES_MAX: Final = 1024 * 1024

@@ -1,33 +1,25 @@
 """The asyncio version of `EventStore`, which runs each call in a worker thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
 from streamlog.client.handles import Handle, formats_of
-
-if TYPE_CHECKING:
-    from streamlog.client.events import event_store
-    from streamlog.config.durations import Seconds
-    from streamlog.record import Record
-
-K = TypeVar("K", default=Any)
-V = TypeVar("V", default=Any)
-ResultT = TypeVar("ResultT")
+lazy from streamlog.client.events import event_store
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.record import Record
 
 _appending: Final[WeakKeyDictionary[Workers, asyncio.Semaphore]] = WeakKeyDictionary()
 """The limit on each cluster's appends. They may wait for a transaction, which needs a thread of the same pool to end."""
 
 
 @methods_outside_transact
-class EventStore(Handle[K, V]):
+class EventStore[K = Any, V = Any](Handle[K, V]):
     """The asyncio version of `streamlog.EventStore`, with the same arguments and errors.
 
     Get one with `await cluster.event_store(...)`.
@@ -87,6 +79,6 @@ class EventStore(Handle[K, V]):
                 partial(self._blocking.append_many, events, expected=expected, timeout=timeout)
             )
 
-    async def _call(self, call: Callable[[], ResultT]) -> ResultT:
+    async def _call[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
         """Make a call in the task's context, which identifies its transaction and its `process` worker."""
         return await self._workers.submit(partial(copy_context().run, call), waits=True)

@@ -8,12 +8,11 @@ Invariants:
  2. Cancelling `run` cancels the handlers, commits the finished work and leaves the group.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from datetime import timedelta
+from typing import Any, Final, Generic
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.consumer import Consumer, calls_of
@@ -32,23 +31,18 @@ from streamlog.client.handles import (
 from streamlog.client.report import Report
 from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig
+from streamlog.dates import datetime
 from streamlog.errors import (
     IllegalStateError,
 )
 from streamlog.record import K_co, Record, TopicPartition, V_co
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-
-    from streamlog.aio.share_consumer import ShareConsumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
-    from streamlog.client.groups.consumer_group import GroupMember, HandlerGroup
+lazy from streamlog.aio.share_consumer import ShareConsumer
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
+lazy from streamlog.client.groups.consumer_group import GroupMember, HandlerGroup
 
 POLL_SECONDS: Final = 1.0
-T = TypeVar("T")
-MemberT = TypeVar("MemberT", bound="Consumer | ShareConsumer")
-Work = Callable[[MemberT], Awaitable[BaseException | None]]
+type Work[MemberT] = Callable[[MemberT], Awaitable[BaseException | None]]
 """A worker's loop, which returns the error that ends the run, if any."""
 _task_runs: Final[dict[object, Run]] = {}
 """The run that each task is awaiting."""
@@ -367,7 +361,9 @@ class TaskRun(Run):
 
     _members: Sequence[Consumer | ShareConsumer] = ()
 
-    async def run(self, members: list[MemberT], work: Work[MemberT]) -> None:
+    async def run[MemberT: Consumer | ShareConsumer](
+        self, members: list[MemberT], work: Work[MemberT]
+    ) -> None:
         self._members = members
         tasks = [asyncio.ensure_future(self._work(member, work)) for member in members]
         try:
@@ -390,7 +386,7 @@ class TaskRun(Run):
         for member in self._members:
             member.wakeup()
 
-    async def _work(self, member: MemberT, work: Work[MemberT]) -> None:
+    async def _work[MemberT: Consumer | ShareConsumer](self, member: MemberT, work: Work[MemberT]) -> None:
         try:
             async with member:
                 if (failure := await work(member)) is not None:
@@ -431,7 +427,7 @@ class _TaskGroupWorker(GroupWorker):
     async def _sleep(self, ms: int) -> None:
         await asyncio.sleep(ms / 1000)
 
-    async def _call(self, function: Callable[[], T]) -> T:
+    async def _call[T](self, function: Callable[[], T]) -> T:
         return await self._threads.call(function)
 
 

@@ -8,8 +8,6 @@ Invariants:
  3. The exception of a call, including its cancellation, reaches the coroutine in the thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
@@ -17,7 +15,7 @@ from contextvars import copy_context
 from queue import SimpleQueue
 from typing import Any
 
-Call = Callable[[], Awaitable[Any]]
+type Call = Callable[[], Awaitable[Any]]
 
 
 class Handover:

@@ -7,8 +7,6 @@ The methods that raise these errors are hidden from type checkers, which therefo
 `__enter__` or attribute.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NoReturn
 
 from streamlog.errors import UnknownNameError

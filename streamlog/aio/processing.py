@@ -12,8 +12,6 @@ Invariants:
     is then committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent import futures
@@ -21,7 +19,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import lru_cache, partial
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.aio.handover import Handover
 from streamlog.aio.waiting import without_stop_iteration
@@ -36,11 +34,9 @@ from streamlog.client.groups.worker import NextAttempt
 from streamlog.errors import InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
 from streamlog.runtime.nonblocking import NeedsThread, attempt
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.producer import Producer
-    from streamlog.record import Record
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.record import Record
 
 
 async def in_thread(

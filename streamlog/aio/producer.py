@@ -13,12 +13,10 @@ Invariants:
  3. Cancelling an `await` never withdraws a record. `flush` and leaving `async with` still report its failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, cast, overload
+from typing import Any, Generic, NoReturn, Self, cast, overload
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.deferred import (
@@ -31,7 +29,8 @@ from streamlog.aio.deferred import (
 )
 from streamlog.aio.missing_await import NeedsAsyncWith
 from streamlog.aio.waiting import Workers
-from streamlog.client.handles import Handle, K, V, name_of
+from streamlog.client.handles import Handle, name_of
+from streamlog.client.metrics import REJECTIONS
 from streamlog.client.producing.awaiting import settled
 from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
@@ -49,21 +48,17 @@ from streamlog.client.producing.watched_topics import send_outgoing
 from streamlog.client.running_function import WRITE_ADVICE, check_outside_function, running_function
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
+from streamlog.dates import datetime
 from streamlog.errors import BufferExhaustedError, DeliveryError
 from streamlog.errors.wording import plural
 from streamlog.record import HeadersLike, K_contra, RecordLike, RecordMetadata, V_contra
 from streamlog.runtime.clock import monotonic_seconds
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from typing import Self
-
-    from streamlog.aio.consumer import Consumer
-    from streamlog.aio.transactions import Transaction
-    from streamlog.client.producing.backend import LoopBackend
-    from streamlog.client.topic_metadata import TopicInfo
-    from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.config.durations import Seconds
+lazy from streamlog.aio.consumer import Consumer
+lazy from streamlog.aio.transactions import Transaction, checked
+lazy from streamlog.client.producing.backend import LoopBackend
+lazy from streamlog.client.topic_metadata import TopicInfo
+lazy from streamlog.client.transactions.backend import TransactionBackend
+lazy from streamlog.config.durations import Seconds
 
 
 @methods_outside_transact
@@ -154,7 +149,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             attach(exception, error)  # keep the user's exception as the primary one
 
     @overload
-    def send(
+    def send[K, V](
         self,
         topic: TopicInfo[K, V],
         value: V | None = None,
@@ -223,7 +218,7 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
         return deferred
 
     @overload
-    def send_many(
+    def send_many[K, V](
         self, topic: TopicInfo[K, V], items: Iterable[tuple[K | None, V | None] | RecordLike[K, V]]
     ) -> Awaitable[SentMany]: ...
     @overload
@@ -305,7 +300,11 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
             sending = SendingColumns(destination, copies, partition, is_checked=False)
             self._defer(sending)
             return sending
-        records = checked_outgoing(backend.buffer_of(topic), *columns)
+        try:
+            records = checked_outgoing(backend.buffer_of(topic), *columns)
+        except REJECTIONS:
+            backend.traffic.rejected(topic, len(values))
+            raise
         self._serializer.check_bytes(destination, records)
         tombstones_of(self._blocking).check_all(backend.buffer_of(topic), records, partition)
         checked = (records.values, records.keys, records.timestamps, records.headers)
@@ -353,8 +352,6 @@ class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
                     producer.send("shouted", record.value.upper())
             ```
         """
-        from streamlog.aio.transactions import Transaction, checked
-
         self._backend.check_open()
         if self._transaction_queue is None:
             raise not_transactional_error()

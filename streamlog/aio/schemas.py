@@ -1,20 +1,16 @@
 """The asyncio version of `Cluster.schemas`, which runs each call in a worker thread."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.client.handles import OMITTED
-
-if TYPE_CHECKING:
-    from streamlog.aio.waiting import Workers
-    from streamlog.client import schema_registry
-    from streamlog.client.schema_registry import Compatibility, Decoded, References, RegisteredSchema
-    from streamlog.record import Record
-    from streamlog.runtime.http_server import HttpServer
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client import schema_registry
+lazy from streamlog.client.schema_registry import Compatibility, Decoded, References, RegisteredSchema
+lazy from streamlog.record import Record
+lazy from streamlog.runtime.http_server import HttpServer
 
 
 @methods_outside_transact

@@ -4,15 +4,16 @@ Invariants:
  1. The jobs of a cancelled poll return to the group before any other call runs, so none of them is accepted.
  2. The same holds for the job of an `async for` that ends early. The iterator is not an asynchronous
     generator, because that is finalized later, when `commit` may already have accepted the job.
+ 3. A fetch that waits in its coordinator blocks a thread. Only `WAITING_FETCHES_MAX` of a cluster's consumers send
+    one at a time, and the others wait in the loop.
 """
-
-from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import Final, Generic, Self
 
 from streamlog.aio.call_hooks import methods_outside_transact, notes_caller
 from streamlog.aio.consumer_calls import ATTEMPT_SECONDS_MAX, SerialCalls
@@ -33,15 +34,10 @@ from streamlog.client.timeouts import milliseconds
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import K_co, V_co
 from streamlog.runtime.clock import monotonic_seconds
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.config.share_config import ShareConsumerConfig
 
-if TYPE_CHECKING:
-    from datetime import timedelta
-    from typing import Self
-
-    from streamlog.config.durations import Seconds
-    from streamlog.config.share_config import ShareConsumerConfig
-
-T = TypeVar("T")
+WAITING_FETCHES_MAX: Final = 8
 
 
 @methods_outside_transact
@@ -141,17 +137,23 @@ class ShareCalls(SerialCalls[BlockingConsumer]):
     _is_woken = False
     _abandoned: Job | None = None
 
-    async def call(self, work: Callable[[BlockingConsumer], T]) -> T:
+    async def call[T](self, work: Callable[[BlockingConsumer], T]) -> T:
         return await self.run(work, waits=True)
 
-    async def wait_for(self, poll: Callable[[BlockingConsumer], T]) -> T:
+    async def wait_for[T](self, poll: Callable[[BlockingConsumer], T]) -> T:
         """Repeat a call that may wait for jobs until it returns, waiting in the loop in between."""
 
         def attempt(blocking: BlockingConsumer) -> T | WouldBlock:
+            membership = share_engine_of(blocking).membership
+            if isinstance(membership, LocalShareMembership):
+                self.workers.share_polls.add(self)
+                membership.may_wait = len(self.workers.share_polls) <= WAITING_FETCHES_MAX
             try:
                 return poll(blocking)
             except WouldBlock as parked:
                 return parked
+            finally:
+                self.workers.share_polls.discard(self)
 
         self._begin_polling()
         self.polls += 1
@@ -160,7 +162,7 @@ class ShareCalls(SerialCalls[BlockingConsumer]):
         finally:
             self._is_polling = False
 
-    async def _repeat(self, attempt: Callable[[BlockingConsumer], T | WouldBlock]) -> T:
+    async def _repeat[T](self, attempt: Callable[[BlockingConsumer], T | WouldBlock]) -> T:
         while isinstance(found := await self.run(attempt, self._put_back, waits=True), WouldBlock):
             await self.waiter.park((found.timeout_ms or 0) / 1000)
         return found

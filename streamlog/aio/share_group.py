@@ -1,13 +1,12 @@
 """The asyncio share group. Each worker of `run` is a task that runs the loop of `client.queues.worker`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
+from datetime import tzinfo
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, cast
 
 from streamlog.aio.call_hooks import methods_outside_transact
 from streamlog.aio.group import TaskRun, early_stop, stop_runs
@@ -36,23 +35,18 @@ from streamlog.client.record_serdes import needs_record
 from streamlog.client.scheduling.schedule import PAGE_JOBS
 from streamlog.client.signatures import typed_as
 from streamlog.client.transactions.queue import check_outside_transaction
+from streamlog.dates import datetime
 from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.hooks.signals import task_ended_by_sigterm
-
-if TYPE_CHECKING:
-    from datetime import datetime, tzinfo
-
-    from streamlog.aio.waiting import Workers
-    from streamlog.client.queues.job import FailedJob, Job, QueuedJob, QueueStatus, ScheduledJob
-    from streamlog.client.queues.listings import JobState
-    from streamlog.client.queues.share_group import ChosenJob
-    from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
-    from streamlog.client.report import Report
-    from streamlog.config.durations import Seconds
-    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-    from streamlog.record import HeadersLike, TopicPartition
-
-T = TypeVar("T")
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client.queues.job import FailedJob, Job, QueuedJob, QueueStatus, ScheduledJob
+lazy from streamlog.client.queues.listings import JobState
+lazy from streamlog.client.queues.share_group import ChosenJob
+lazy from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
+lazy from streamlog.client.report import Report
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+lazy from streamlog.record import HeadersLike, TopicPartition
 
 
 @methods_outside_transact
@@ -79,7 +73,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
             self._is_declared = True
         return self._blocking
 
-    async def _call(self, work: Callable[[BlockingGroup], T]) -> T:
+    async def _call[T](self, work: Callable[[BlockingGroup], T]) -> T:
         return await asyncio.shield(self._workers.submit(lambda: work(self._declared()), waits=True))
 
     @property
@@ -190,7 +184,7 @@ class ShareGroup(Generic[K_co, V_co, V_contra]):
             lambda group: group.purge(waiting=waiting, scheduled=scheduled, failed=failed, jobs=chosen)
         )
 
-    async def _paged(self, jobs: Iterator[T]) -> AsyncIterator[T]:
+    async def _paged[T](self, jobs: Iterator[T]) -> AsyncIterator[T]:
         while page := await self._call(lambda _: list(islice(jobs, PAGE_JOBS))):
             for job in page:
                 yield job
@@ -293,7 +287,7 @@ class _TaskQueueWorker(QueueWorker):
             self._run.stop()  # the group has reached the end for one worker, and so for all
         return failure
 
-    async def _call(self, function: Callable[[], T]) -> T:
+    async def _call[T](self, function: Callable[[], T]) -> T:
         return await self._calls.call(lambda _: function())
 
     async def _await_jobs(self) -> None:

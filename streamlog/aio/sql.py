@@ -6,22 +6,18 @@
 Each running push query has its own thread, which blocks until the next row arrives.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Generator
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAwait
 from streamlog.client.cancellation import Cancellation
 from streamlog.errors import UnsupportedOperationError
 from streamlog.runtime import thread_pool
-
-if TYPE_CHECKING:
-    from streamlog.aio.waiting import Workers
-    from streamlog.client.rows import ResultWarning, Row, Rows
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client.rows import ResultWarning, Row, Rows
 
 
 class Statement(NeedsAsyncFor, NeedsAwait):

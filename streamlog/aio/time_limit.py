@@ -1,20 +1,15 @@
 """The `timeout` of an asyncio run, which cancels a handler that hangs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from types import FrameType
 
 from streamlog.client.groups.worker import SLICE_MS
 from streamlog.client.queues.engine import describe_job
 from streamlog.client.queues.time_limit import report_timeout
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from streamlog.client.groups.worker import Run
-    from streamlog.client.queues.job import Job
+lazy from streamlog.client.groups.worker import Run
+lazy from streamlog.client.queues.job import Job
 
 
 async def call_with_timeout(run: Run, timeout_ms: int, job: Job) -> Any:

@@ -1,29 +1,22 @@
 """The iterators of the asyncio `Topic.read`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
 
-from streamlog.client.handles import K, V
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.topics.feed import Feed, ended_error
 from streamlog.errors import ClosedError
 from streamlog.record import Record
 from streamlog.runtime import new_lock
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.aio.waiting import Workers
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topics.topic_reading import TopicReading
-    from streamlog.config.durations import Seconds
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topics.topic_reading import TopicReading
+lazy from streamlog.config.durations import Seconds
 
 READ_RECORDS: Final = 500
 """The number of records that `Topic.read` gets from a thread together, as many as a consumer's default poll."""
@@ -42,7 +35,7 @@ async def read_records(workers: Workers, prepare: Callable[[], TopicReading]) ->
             await result
 
 
-class FollowedRecords(AsyncGenerator[Record[K, V]]):
+class FollowedRecords[K = Any, V = Any](AsyncGenerator[Record[K, V]]):
     """The result of `read(follow=True)`. Awaiting it fixes its start, as its first use otherwise does.
 
     A cancellation would end a plain generator, and with it a feed that waits for each record with a timeout.

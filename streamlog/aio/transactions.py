@@ -13,14 +13,12 @@ Invariants:
  4. A task that was created in a block, and outlives its abort, cannot send in another task's transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.missing_await import NeedsAsyncWith
@@ -36,14 +34,10 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.aio.producer import Producer
-    from streamlog.aio.waiting import LoopWaiter
-    from streamlog.client.transactions.transaction import Transaction as BlockingTransaction
-    from streamlog.record import TopicPartition
+lazy from streamlog.aio.producer import Producer
+lazy from streamlog.aio.waiting import LoopWaiter
+lazy from streamlog.client.transactions.transaction import Transaction as BlockingTransaction
+lazy from streamlog.record import TopicPartition
 
 
 class Transaction(NeedsAsyncWith):

@@ -12,12 +12,10 @@ Invariants:
  3. A worker thread never waits for new records. It waits only for a broker turn, or for a rebalance listener
     that runs in the loop. That same thread executes any calls that the listener makes, so a few threads are
     always enough. Work that may wait for replicas or coordinators uses a separate pool, so that it does not
-    delay readers.
+    delay readers. In that pool, a few share consumers may wait briefly for jobs (`aio.share_consumer`).
  4. On an Apache Kafka cluster, each consumer waits for records in its own thread, because librdkafka offers
     no alternative.
 """
-
-from __future__ import annotations
 
 import asyncio
 import contextvars
@@ -26,13 +24,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.runtime import thread_pool
 
-ResultT = TypeVar("ResultT")
-Call = Callable[[], object]
+type Call = Callable[[], object]
 
 THREADS_MAX: Final = 4
 """Size of the main pool. More threads would only contend for the broker's turn lock and the GIL."""
@@ -146,6 +143,8 @@ class Workers:
         self._transact_pool = thread_pool("streamlog-aio-transact", WAITING_THREADS_MAX)
         self._closed = False
         self._quick_calls = 0
+        self.share_polls: set[object] = set()
+        """The share consumers that are polling in a thread of the waiting pool."""
 
     @property
     def is_foreign(self) -> bool:
@@ -162,7 +161,7 @@ class Workers:
     def waiter(self) -> LoopWaiter:
         return LoopWaiter(self.waker)
 
-    def submit(
+    def submit[ResultT](
         self, work: Callable[[], ResultT], *, waits: bool = False, transacts: bool = False
     ) -> asyncio.Future[ResultT]:
         """Run `work` in a thread. Cancelling the future does not stop work that has started.
@@ -200,11 +199,15 @@ class Workers:
                 "new loop, so open the cluster inside it"
             )
 
-    async def call(self, function: Callable[..., ResultT], *arguments: Any, **options: Any) -> ResultT:
+    async def call[ResultT](
+        self, function: Callable[..., ResultT], *arguments: Any, **options: Any
+    ) -> ResultT:
         """Run a function in a thread and wait for it. It keeps running if the caller is cancelled."""
         return await asyncio.shield(self.submit(lambda: function(*arguments, **options)))
 
-    async def create(self, make: Callable[[], ResultT], undo: Callable[[ResultT], object]) -> ResultT:
+    async def create[ResultT](
+        self, make: Callable[[], ResultT], undo: Callable[[ResultT], object]
+    ) -> ResultT:
         """Call `make` in a thread and return its result.
 
         If the caller is cancelled, pass the result to `undo` in a thread, even if the loop has ended.
@@ -237,6 +240,7 @@ class ConsumerThread(Workers):
         self.waker = workers.waker
         self._process = workers._process
         self._pool = self._waiting_pool = self._transact_pool = thread_pool("streamlog-aio-consumer", 1)
+        self.share_polls = set()
         self._closed = False
 
     def end_consumer(self) -> None:
@@ -261,7 +265,7 @@ class ListenerThread:
         if self._error is not None:
             raise self._error
 
-    def submit(self, work: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
+    def submit[ResultT](self, work: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
         """Queue `work` for this thread. Must be called in the loop's thread."""
         future: asyncio.Future[ResultT] = self._loop.create_future()
 

@@ -9,8 +9,6 @@ Invariants:
     queue passes that role on before it waits, and each batch is awaited by a thread of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable
@@ -18,14 +16,16 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cached_property, partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct
 
-from streamlog.client.producing.producer import Producer, backend_of, place_alone
+from streamlog.client.producing.producer import Producer, backend_of
 from streamlog.client.services import internals
 from streamlog.client.services.record_sizes import any_size
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
+from streamlog.client.topics.topic_writer import TopicWriter
+from streamlog.dates import datetime
 from streamlog.errors import (
     InvalidRecordError,
     InvalidTimestampError,
@@ -35,15 +35,11 @@ from streamlog.errors import (
 )
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import new_lock
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from streamlog.aio.waiting import Workers
-    from streamlog.client.producing.producer_batch import SendFuture
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topics.topic_records import TopicRecords
-    from streamlog.record import HeadersLike, Record, RecordMetadata
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client.producing.producer_batch import SendFuture
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topics.topic_records import TopicRecords
+lazy from streamlog.record import HeadersLike, Record, RecordMetadata
 
 IDLE_SECONDS: Final = 0.05
 """The time for which the thread waits for another write, before it returns to its pool."""
@@ -58,16 +54,16 @@ SHARED_BYTES_MIN: Final = 1024
 class _Write(Struct):
     """One call of `write`."""
 
-    future: asyncio.Future[RecordMetadata]
+    future: "asyncio.Future[RecordMetadata]"
     context: Context
-    records: TopicRecords
-    contents: tuple[Any, Any, HeadersLike | None]
+    records: "TopicRecords"
+    contents: "tuple[Any, Any, HeadersLike | None]"
     partition: int | None
     timestamp: int | datetime | None
-    record: Record | None = None
-    sent: SendFuture | None = None
+    record: "Record | None" = None
+    sent: "SendFuture | None" = None
     """The record's place in a shared batch."""
-    metadata: RecordMetadata | None = None
+    metadata: "RecordMetadata | None" = None
     error: BaseException | None = None
 
     def run(self, step: Callable[[_Write], None]) -> None:
@@ -196,8 +192,9 @@ class WriteQueue:
         assert record is not None
         with suppress(RecordTooLargeError):  # `store` explains it
             # `send` would put all records without a key in one partition.
-            buffer, number, _ = place_alone(self._producer, record, write.partition, None)
-            if buffer.message_bytes_max >= SHARED_BYTES_MIN:
+            writer = internals.component_of(self._cluster, TopicWriter)
+            plan, number, _ = writer.place(record, write.partition, None)
+            if plan.message_bytes_max >= SHARED_BYTES_MIN:
                 write.sent = self._producer.send(
                     record.topic, record.value, record.key, record.headers or None, number, write.timestamp
                 )

@@ -1,7 +1,5 @@
 """`streamlog.connect`, which opens a local cluster or connects to Apache Kafka, depending on a URL."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

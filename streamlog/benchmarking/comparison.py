@@ -1,7 +1,5 @@
 """Compare the repeats of two benchmarks, with Welch's confidence interval for the difference of their logarithms."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import exp, expm1, log, log1p, sqrt
 from statistics import fmean, variance

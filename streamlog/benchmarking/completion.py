@@ -10,8 +10,6 @@ With one stage, the time is exact. With several it is an upper bound, because a 
 of its commit, even if it was filtered out.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator

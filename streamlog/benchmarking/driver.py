@@ -1,12 +1,10 @@
 """The load generator, which sends records on a schedule that does not depend on the pipeline."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from math import ceil
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.benchmarking.settings import ACKS
 from streamlog.client.producing.partitioner import Crc32Partitioner
@@ -14,11 +12,9 @@ from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, explaining_sizes
 from streamlog.errors import DeliveryError
 from streamlog.runtime.clock import monotonic_seconds
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.record import Record
 
 CHUNK_RECORDS: Final = 10_000
 LINGER_MS: Final = 1_000

@@ -1,22 +1,19 @@
 """The effects of a fault on a trial: which records its topics have lost or repeated, and the longest pause."""
 
-from __future__ import annotations
-
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.benchmarking.driver import Load
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.partition import Partition
-    from streamlog.record import Record
+from streamlog.record import TopicPartition
+lazy from streamlog.benchmarking.driver import Load
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.partition import Partition
+lazy from streamlog.record import Record
 
 NUMBER_HEADER: Final = "streamlog.benchmark.number"
 READ_RECORDS: Final = 10_000
@@ -70,6 +67,24 @@ def follow_input(cluster: Cluster, load: Load, markers: int) -> None:
             stored = [int(tag) for tag in tags if tag] or numbers[:end]
             load.lost |= set(numbers).difference(stored)
             numbers[:] = stored
+
+
+def uncommitted(cluster: Cluster, load: Load, groups: Iterable[str]) -> set[int]:
+    """Return the numbers of the stored inputs that some group has yet to commit. Without a group, that is all."""
+    commits = [cluster.consumer_group(group).offsets() for group in groups] or [{}]
+    return {
+        number
+        for partition, numbers in enumerate(load.numbers)
+        for number in numbers[
+            min(offsets.get(TopicPartition(load.topic, partition), 0) for offsets in commits) :
+        ]
+    }
+
+
+def vanished(cluster: Cluster, topic: str) -> int:
+    """Return the number of a topic's records that were acknowledged and are no longer stored."""
+    written = written_counts(cluster)[topic]
+    return max(0, written - stored_counts(cluster, [topic]).get(topic, written))
 
 
 def written_counts(cluster: Cluster) -> Counter[str]:

@@ -1,7 +1,5 @@
 """Compute the figures of one trial from the times at which its records were due, sent and finished."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
@@ -43,7 +41,8 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         notes: Anything that qualifies the figures.
         longest_pause_ms: The longest time after the fault in which an input partition had records waiting and none
             was finished. This and the next two are `None` without a fault.
-        lost: The number of inputs and outputs that were written successfully, but are missing at the end.
+        lost: The number of inputs and outputs that were written successfully, but are missing at the end, and of
+            inputs that a command has committed without their `output`. Inputs that are only waiting are an error.
         repeated: The number of extra copies in the input and `output`, and of records that a handler received
             again outside a transaction.
     """

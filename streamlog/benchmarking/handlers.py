@@ -1,13 +1,14 @@
 """The pipelines that consist of one function, blocking or async, for a consumer group or a job queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial, wraps
 from inspect import signature
 from types import AsyncGeneratorType, CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import asyncio
+lazy from asyncio import AbstractEventLoop
+lazy from pathlib import Path
 
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts
@@ -21,14 +22,10 @@ from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from pathlib import Path
-
-    from streamlog.aio.cluster import Cluster as AsyncCluster
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.report import Report
+lazy from streamlog.aio.cluster import Cluster as AsyncCluster
+lazy from streamlog.aio.waiting import Workers
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.report import Report
 
 
 class NeedsEventLoop(BaseException):
@@ -88,8 +85,6 @@ class Handler(Pipeline):
         self._cluster, self._group, self.calls = cluster, None, []
         run: Callable[[], object] = partial(self._run, cluster, self._watched())
         if self._is_async:
-            import asyncio
-
             loop = self._loop = self._loop or asyncio.new_event_loop()
             run = partial(loop.run_until_complete, self._run_async(cluster))
         self._threads = [stack.enter_context(Background("the handler", run, self._stop, timeout))]
@@ -119,9 +114,6 @@ class Handler(Pipeline):
         return cluster.process(group, handler, self.handles.get(self.output, self.output), **self._options)
 
     async def _run_async(self, cluster: Cluster) -> None:
-        from streamlog.aio.cluster import Cluster as AsyncCluster
-        from streamlog.aio.waiting import Workers
-
         threads = Workers()
         try:
             await self._run(AsyncCluster(threads, cluster), self._handler)

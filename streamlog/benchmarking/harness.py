@@ -1,14 +1,12 @@
 """`benchmark_pipeline`, which checks its arguments and runs the trials."""
 
-from __future__ import annotations
-
 import os
 import platform
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -33,13 +31,12 @@ from streamlog.errors import BenchmarkError, ConfigError, StreamlogError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
-
-if TYPE_CHECKING:
-    from streamlog.benchmarking.figures import Trial
-    from streamlog.benchmarking.inputs import Inputs
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.files.file_source import FileSource
-    from streamlog.files import FilePath
+lazy from streamlog.benchmarking.figures import Trial
+lazy from streamlog.benchmarking.inputs import Inputs
+lazy from streamlog.benchmarking.queries import Queries
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.files.file_source import FileSource
+lazy from streamlog.files import FilePath
 
 
 def benchmark_pipeline(
@@ -114,7 +111,7 @@ def benchmark_pipeline(
 
     Raises:
         BenchmarkError: The pipeline failed or stalled, the input is unreadable, the driver could not reach
-            the rate, or no rate meets `p99_ms`.
+            the rate, no rate meets `p99_ms`, or a command's commits do not show when it finished.
         ConfigError: An argument is invalid.
     """
     if rate is None and backlog is None and p99_ms is None:
@@ -247,8 +244,6 @@ def _pipeline_of(
         raise ConfigError(f"unknown argument {option!r}; only a handler takes further options", option=option)
     parts = [given] if isinstance(given, Streams) else given if isinstance(given, (list, tuple)) else []
     if isinstance(given, str):
-        from streamlog.benchmarking.queries import Queries
-
         if output is not None:
             raise ConfigError("a query names its own output; omit output", option="output")
         return Queries(given, topic)

@@ -1,7 +1,5 @@
 """Get the records of a benchmark from a list, a function, a file or a topic."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -32,7 +30,7 @@ from streamlog.record import Record
 from streamlog.streams.rows.formats import Format, uses_registry, written
 from streamlog.values.keys import written_key
 
-Formats = dict[str, Format]
+type Formats = dict[str, Format]
 """The formats in which a pipeline reads the "key" and the "value" of its input, as far as they are known."""
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".json": "json", ".jsonl": "json", ".ndjson": "json"}
 

@@ -1,11 +1,9 @@
 """Observe when a pipeline finishes records, from its committed offsets or from its output topic."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import History
@@ -15,16 +13,14 @@ from streamlog.client.listings import describe_listed
 from streamlog.errors import BenchmarkError, OffsetOutOfRangeError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
-
-if TYPE_CHECKING:
-    from streamlog.benchmarking.driver import Load
-    from streamlog.benchmarking.pipelines import Pipeline
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.partition import Partition
-    from streamlog.client.queues.share_group import ShareGroup
-    from streamlog.record import TopicPartition
+lazy from streamlog.benchmarking.driver import Load
+lazy from streamlog.benchmarking.pipelines import Pipeline
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.partition import Partition
+lazy from streamlog.client.queues.share_group import ShareGroup
+lazy from streamlog.record import TopicPartition
 
 POLL_MS: Final = 10
 POLL_RECORDS: Final = 10_000
@@ -121,10 +117,14 @@ class CommitObserver:
             self._brokers.runtime.waiter().wait(1)
         return end
 
+    def finished(self, partition: int, end: int) -> float:
+        """Return when the records of an input partition below an offset were finished, or infinity."""
+        return self._history.finished(partition, end)
+
     def has_finished(self, count: int) -> bool:
         """Return whether the first `count` records are finished."""
         ends = [(partition, end) for partition, end in enumerate(self._load.ends(count)) if end]
-        return self._has_reader() and all(self._history.finished(*place) < inf for place in ends)
+        return self._has_reader() and all(self.finished(*place) < inf for place in ends)
 
     def progress(self, count: int) -> object:
         """Return a value that changes whenever the first group with waiting records commits."""
@@ -214,6 +214,6 @@ class OutputObserver:
     def times(self) -> list[float]:
         return self._times
 
-    def give_up(self) -> None:
-        """Count the inputs that have no output as lost."""
-        self._load.lost = {number for numbers in self._unpaired.values() for number in numbers}
+    def missing(self) -> set[int]:
+        """Return the numbers of the inputs that have no output."""
+        return {number for numbers in self._unpaired.values() for number in numbers}

@@ -1,17 +1,13 @@
 """Describe the records that a pipeline skipped or dropped, separately for `setup` and for the load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.client.topics.topic import committed_reader
-
-if TYPE_CHECKING:
-    from streamlog.client.report import Report
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.report import Report
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 _CAUSES: Final = ("failed and were skipped", "were late", "had no key")
 

@@ -3,10 +3,8 @@
 A producer checks a topic only when it has no valid buffer for it. The trial's producers therefore pay nothing per record.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.backends.local import opening_hooks
 from streamlog.client.cluster.registry import registry
@@ -16,9 +14,7 @@ from streamlog.client.services.internals import producers_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import BenchmarkError
 from streamlog.runtime import ThreadedRuntime, live_threads
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Directory
+lazy from streamlog.client.backend import Directory
 
 TRIAL_PREFIX: Final = "streamlog-benchmark-"
 """The start of the name of a trial's temporary directory."""

@@ -1,18 +1,14 @@
 """Render a result as one HTML file, with the web console's style sheet and charts. It has no scripts."""
 
-from __future__ import annotations
-
 from math import ceil, floor, log10
 from statistics import median
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.report import cell_text
 from streamlog.runtime.http_server import require
 from streamlog.ui.charts import Chart, Line, Mark, paths_of, placed, value_ticks
 from streamlog.ui.formatting import number, visible
-
-if TYPE_CHECKING:
-    from streamlog.benchmarking.results import BenchmarkResult, Summary
+lazy from streamlog.benchmarking.results import BenchmarkResult, Summary
 
 
 def templates() -> Any:

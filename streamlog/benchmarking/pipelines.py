@@ -1,13 +1,13 @@
 """The interface for starting and inspecting a pipeline, and two kinds: streams applications and a command."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import subprocess
+lazy from subprocess import TimeoutExpired
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.settings import ACKS
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.client import handles, serde
+from streamlog.client.cluster.listening import mark_temporary
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
@@ -24,14 +25,12 @@ from streamlog.runtime import platform
 from streamlog.streams.rows.formats import format_of, written_format
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
-
-if TYPE_CHECKING:
-    from streamlog.benchmarking.inputs import Formats
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.queues.share_group import ShareGroup
-    from streamlog.client.report import Report
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.benchmarking.inputs import Formats
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.queues.share_group import ShareGroup
+lazy from streamlog.client.report import Report
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 LOG_BYTES_SHOWN: Final = 400
 REPEATS_UNKNOWN: Final = "the number of repeated records omits any that the pipeline processed again"
@@ -239,10 +238,9 @@ class Command(Pipeline):
         return f"acks={acks} applies only to the input, because the command configures its own producers"
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        import subprocess
-
         self._cluster, self._log = cluster, directory / "output.log"
         self._unfetched = {(self.topic, partition.number) for partition in cluster.topic(self.topic)}
+        mark_temporary(cluster)
         address = stack.enter_context(cluster.listen()).bootstrap_servers
         try:
             self._process = subprocess.Popen(
@@ -260,8 +258,6 @@ class Command(Pipeline):
 
     def _end(self, force: bool) -> None:
         """Signal the command and its child processes, and wait for it."""
-        from subprocess import TimeoutExpired
-
         with suppress(ProcessLookupError, PermissionError, TimeoutExpired):
             platform.end_process_group(self._process, force=force)
             self._process.wait(STOP_SECONDS)

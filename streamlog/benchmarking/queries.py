@@ -1,9 +1,8 @@
 """The pipeline that consists of persistent SQL queries."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from pathlib import Path
 
 from streamlog.benchmarking.omissions import SetupCounts
 from streamlog.benchmarking.pipelines import Pipeline, holding_notes, stages_of, transactional_note
@@ -13,14 +12,10 @@ from streamlog.sql import syntax
 from streamlog.sql.parsing.parser import parse_parts
 from streamlog.sql.persistent.planner import sources_of
 from streamlog.sql.session import context_of
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from streamlog.benchmarking.completion import Stage
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.report import Report
-    from streamlog.sql.persistent.workers.worker import QueryWorker
+lazy from streamlog.benchmarking.completion import Stage
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.report import Report
+lazy from streamlog.sql.persistent.workers.worker import QueryWorker
 
 RESULT: Final = "benchmark_result"
 """The stream or table that a script's final SELECT fills."""

@@ -4,11 +4,9 @@ An id has the same meaning in the copy as in the original, so records are sent u
 adds get ids far above those of the original, and cannot be mistaken for one that the copy lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -18,11 +16,9 @@ from streamlog.schemas.documents import DEFAULT_CONTEXT, context_of
 from streamlog.schemas.embedded import EmbeddedRegistry
 from streamlog.schemas.registry import Registry, if_available, registry_of
 from streamlog.schemas.state import Change, counter_set, level_set, stored
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.schema_registry import RegisteredSchema, SchemaReference
-    from streamlog.schemas.formats.parsed import Dependencies
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.schema_registry import RegisteredSchema, SchemaReference
+lazy from streamlog.schemas.formats.parsed import Dependencies
 
 RESERVED_IDS: Final = 1_000_000_000
 

@@ -1,7 +1,5 @@
 """The result of a benchmark: its trials, their summary, and the file that stores them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 from typing import Annotated, NamedTuple
@@ -17,6 +15,7 @@ from streamlog.client.report import StepReport, rate_text, steps_text, text_tabl
 from streamlog.errors import BenchmarkError
 from streamlog.errors.wording import plural, readable
 from streamlog.files import FilePath, open_binary
+lazy from streamlog.benchmarking.page import render
 
 
 class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,8 +136,6 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UnsupportedOperationError: The `ui` extra is not installed.
         """
-        from streamlog.benchmarking.page import render
-
         Path(path).write_text(render(self, _summary(self)), encoding="utf-8")
 
     def __str__(self) -> str:

@@ -1,7 +1,5 @@
 """Search for the highest rate at which a 99th percentile holds, assuming that latency rises with the rate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """The settings of a benchmark, and their limits."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +14,6 @@ RECORDS_MAX: Final = 2_000_000
 BYTES_MAX: Final = 512 * 1024 * 1024
 """The limit for the records of a trial, and separately for its warm-up."""
 BACKLOG_RECORDS: Final = 10_000
-REPLICAS_MAX: Final = 3
 ACKS: Final = "all"
 _INTEGERS: Final = {
     "backlog": (RECORDS_MIN, RECORDS_MAX),

@@ -1,7 +1,5 @@
 """Run the driver or a pipeline in a thread, and report its failure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial

@@ -1,6 +1,6 @@
 """A single broker, which applies the rules in `core` to the logs in its store.
 
-    Produce, group requests, deletions --turn--> decide, one LMDB transaction, apply, publish, reply
+    writes, group requests, deletions --turn--> decide, one LMDB transaction, apply, publish, reply
     reads --no turn--> read the view, open a snapshot, recheck the view (`broker.partitions.reading`)
 
 Partitions and group coordinators are loaded on first use. The broker's own thread (a `Service`) only handles
@@ -19,29 +19,28 @@ Invariants:
     after the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.controller.metadata import MetadataLog
 from streamlog.broker.coordinators.host import COORDINATORS, CoordinatorHost
 from streamlog.broker.metrics.topic_meters import TopicMeters
-from streamlog.broker.partitions import maintenance, producing
+from streamlog.broker.partitions import committing, maintenance, producing
 from streamlog.broker.partitions.deletion import FAILED_PAUSE_MS, Deletions
 from streamlog.broker.partitions.flushing import Flushing
 from streamlog.broker.partitions.key_indexes import KeyIndexes, ResumeKeyIndexes, is_unfinished
-from streamlog.broker.partitions.leader_minimum import config_to_apply
 from streamlog.broker.partitions.maintenance import (
     TrimHead,
 )
 from streamlog.broker.partitions.partition import Partition, load_epochs, load_producers, load_state
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
+from streamlog.broker.requests.commits import Commit
+from streamlog.broker.turns.pending import FailUnreplicated
 from streamlog.broker.turns.turn import Pending, RequestHandler, Tick, Turn
 from streamlog.config import ClusterConfig, TopicConfig
-from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
+from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage, is_own_topic
 from streamlog.core.cluster.topic_changes import is_indexed
 from streamlog.core.replica.key_claims import KeyClaims
 from streamlog.errors import (
@@ -53,10 +52,11 @@ from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, Service
 from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.env import Environment
-
-if TYPE_CHECKING:
-    from streamlog.broker.metrics.counters import GroupCounters
-    from streamlog.broker.replication.replication import Replication
+lazy from streamlog.broker.metrics.counters import GroupCounters
+lazy from streamlog.broker.partitions.leader_minimum import config_to_apply
+lazy from streamlog.broker.replication.replication import Replication
+lazy from streamlog.broker.requests.replica_requests import ForgetReplica, SaveHighWatermarks
+lazy from streamlog.storage.statistics import has_reserve_left
 
 CLOSE_WAIT_MS: Final = 1_000
 TICK_POLL_MS: Final = 10  # how often the broker's thread checks whether its tick has run
@@ -91,7 +91,9 @@ class Broker(RequestHandler):
         self._all_topics = TopicMeters(lambda name: metrics.meter(TOPIC_METRICS + name))
         self.group_counters: GroupCounters | None = None
         self.deciders[api.Produce] = partial(producing.decide, self)
+        self.deciders[Commit] = partial(committing.decide, self)
         self.deciders[Tick] = self._decide_tick
+        self.deciders[FailUnreplicated] = self._fail_unreplicated
         self.deciders.update(dict.fromkeys(COORDINATORS, self._coordinate))
         self.deletions = Deletions(self)
         self.key_indexes = KeyIndexes(self)
@@ -150,8 +152,6 @@ class Broker(RequestHandler):
                 partition.stop_serving()
                 self.partitions.pop((name, number), None)
                 if self.replication is not None:
-                    from streamlog.broker.requests.replica_requests import ForgetReplica
-
                     self.force_enqueue(ForgetReplica(partition))  # fails the partition's parked requests
             topic = self.metadata.image.topic(name)
             image = topic.partition(number)
@@ -200,7 +200,7 @@ class Broker(RequestHandler):
         if meters is None:
             meters = TopicMeters(
                 lambda metric: self.metrics.meter(TOPIC_METRICS + metric, topic=name),
-                self._all_topics,
+                None if is_own_topic(name) else self._all_topics,
                 self.request_times,
             )
             self._topic_meters[name] = meters
@@ -232,8 +232,6 @@ class Broker(RequestHandler):
         try:
             self.transaction(turn)
         except StoreFullError:
-            from streamlog.storage.statistics import has_reserve_left
-
             if not has_reserve_left(self.environment):
                 raise
             self.transaction(turn, reclaiming=True)
@@ -245,12 +243,12 @@ class Broker(RequestHandler):
     def _refuse(self, turn: Turn, requests: list[Pending], error: Exception) -> Turn:
         failed_turn = super()._refuse(turn, requests, error)
         for pending in requests:
-            if isinstance(pending.request, api.Produce) and isinstance(error, StreamlogError):
-                producing.count_rejected(self, failed_turn, pending.request, error)
+            if isinstance(pending.request, (api.Produce, Commit)) and isinstance(error, StreamlogError):
+                producing.count_failure(self, failed_turn, pending.request.entries, error)
         return failed_turn
 
     def _frees(self, request: object) -> bool:
-        return type(request) is not api.Produce and type(request) not in COORDINATORS
+        return type(request) not in (api.Produce, Commit) and type(request) not in COORDINATORS
 
     def drop(self, topic: TopicImage) -> None:
         for number, image in enumerate(topic.partitions):
@@ -301,6 +299,8 @@ class Broker(RequestHandler):
     # -- committing and applying -----------------------------------------------------------------------------
 
     def _before_commit(self, turn: Turn) -> None:
+        if turn.waiting_fetches or self.coordinators.has_parked_fetches:
+            self.coordinators.shares.decide_waiting(turn)
         if turn.shard_drafts:
             self.coordinators.write_staged(turn)
         for draft in turn.partition_drafts.values():
@@ -406,6 +406,12 @@ class Broker(RequestHandler):
 
     # -- helpers for replication -----------------------------------------------------------------------------
 
+    def _fail_unreplicated(self, turn: Turn, pending: Pending, request: FailUnreplicated) -> object:
+        if self.replication is not None:
+            turn.effects.append(partial(self.replication.acknowledgements.close, request.error, self.answer))
+        turn.reply(pending, None)
+        return None
+
     def log_ends(self) -> dict[int, int]:
         """Return the end offset of each loaded log, by log id."""
         return {
@@ -443,8 +449,6 @@ class Broker(RequestHandler):
         if not abruptly:
             self.commit_delay_ms = 0
         if self.replication is not None and not abruptly and not self.paused:
-            from streamlog.broker.requests.replica_requests import SaveHighWatermarks
-
             try:
                 self.call(SaveHighWatermarks(), CLOSE_WAIT_MS)
             except StreamlogError:

@@ -17,8 +17,8 @@ Invariants:
 3. The library does not depend on this package, and expensive imports wait until a command needs them.
 """
 
-from __future__ import annotations
-
+import gc
+import sys
 from collections.abc import Sequence
 
 
@@ -29,3 +29,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:  # Ctrl-C during the import
         return 130
     return run(argv)
+
+
+def run_as_process() -> int:
+    """Run the process's command line, and spare the interpreter its last collection of garbage."""
+    code = main()
+    # A command has closed everything, but a user's program that it has loaded may rely on finalizers.
+    if "streamlog.cli.commands.streams_program" not in sys.modules:
+        gc.freeze()
+    return code

@@ -3,23 +3,21 @@
 The shared options may appear before or after the command name.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from streamlog.cli.failures import UsageError
-from streamlog.cli.suggestions import COMMANDS as COMMAND_ALIASES
-from streamlog.cli.suggestions import option_hint
 from streamlog.errors.wording import closest, did_you_mean
-
-if TYPE_CHECKING:
-    from streamlog.cli.terminal import Terminal
+lazy from streamlog._native import speedups
+lazy from streamlog.cli.suggestions import COMMANDS as COMMAND_ALIASES
+lazy from streamlog.cli.suggestions import option_hint
+lazy from streamlog.cli.terminal import Terminal
+lazy from streamlog.version import VERSION
 
 DIRECTORY_DEFAULT: Final = "./streamlog-data"
 SYNC_MODES: Final = ("full", "normal", "off")
@@ -99,7 +97,7 @@ NAMES: Final = ("TOPIC", "GROUP", "QUEUE", "JOB", "SUBJECT", "VERSION", "STORE",
 """The metavars of names. Like a path, a name cannot be empty: an unset shell variable must not select everything."""
 
 Commands = Any  # the private type that argparse's `add_subparsers()` returns
-Run = Callable[[argparse.Namespace, "Terminal"], int]
+type Run = Callable[[argparse.Namespace, "Terminal"], int]
 
 
 class Parser(argparse.ArgumentParser):
@@ -189,9 +187,6 @@ class VersionAction(argparse.Action):
     """An action that prints the version and whether the C extension is in use."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        from streamlog._native import speedups
-        from streamlog.version import VERSION
-
         print(f"streamlog {VERSION} ({'pure Python' if speedups is None else 'compiled'})")
         parser.exit()
 
@@ -400,13 +395,13 @@ def add_sync(parser: Parser) -> None:
     )
 
 
-def add_replication(parser: Parser) -> None:
+def add_replication(parser: Parser, default: str = "1") -> None:
     """Add `--replication-factor` and `--brokers`, for commands that may create a topic or a directory."""
     parser.add_argument(
         "--replication-factor",
         type=whole(1),
         metavar="N",
-        help="replication factor of a new topic (default 1); at most the number of brokers",
+        help=f"replication factor of a new topic (default {default}); at most the number of brokers",
     )
     parser.add_argument(
         "--brokers",

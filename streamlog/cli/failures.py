@@ -1,7 +1,5 @@
 """Exit codes, and the conversion of exceptions to one-paragraph messages that suggest a next step."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

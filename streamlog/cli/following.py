@@ -1,19 +1,15 @@
 """Let a command that follows notice that its directory or topics were deleted or replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.staleness import CheckSchedule, check_directory, check_topics, topic_ids
 from streamlog.errors import StaleDirectoryError, StreamlogError
 from streamlog.runtime import Service, ThreadedRuntime
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
-    from streamlog.cli.interrupts import Interrupts
-    from streamlog.cli.terminal import Terminal
+lazy from streamlog import Cluster
+lazy from streamlog.cli.interrupts import Interrupts
+lazy from streamlog.cli.terminal import Terminal
 
 CHECK_MS: Final = 250
 

@@ -5,8 +5,6 @@ an exception immediately. A third one kills the process, because closing can wai
 directory's owner is stopped or Kafka is unreachable.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

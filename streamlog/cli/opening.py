@@ -4,8 +4,6 @@ Read-only commands never take the directory's lock or create anything. Commands 
 directory with each other and with programs that open it with `shared=True`.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -34,13 +32,13 @@ from streamlog.errors import (
 from streamlog.errors.wording import closest, plural
 from streamlog.storage.filesystem import is_new
 from streamlog.storage.format_file import read_format
-from streamlog.storage.guests import live_guests
+lazy from streamlog.storage.guests import live_guests
 
 RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
 URL_COMMANDS: Final = "topics, produce, consume, groups, queues, sql, streams, ui, connect and mirror"
 
-Ownership = Literal["no", "if possible", "required", "restarting"]
+type Ownership = Literal["no", "if possible", "required", "restarting"]
 
 
 def is_url(location: str) -> bool:

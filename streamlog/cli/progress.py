@@ -1,7 +1,5 @@
 """Progress bars for terminals, drawn with `rich` if it is installed and as plain text otherwise."""
 
-from __future__ import annotations
-
 from typing import IO, Any, Final
 
 from streamlog.runtime.clock import SystemClock

@@ -1,7 +1,5 @@
 """Parse a command line, run the command, and convert any error to a message and an exit code."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings
@@ -10,6 +8,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from io import TextIOWrapper
 from typing import Any
+lazy import logging
+lazy import traceback
 
 from streamlog import pitfalls
 from streamlog.cli import failures
@@ -51,8 +51,6 @@ def run(argv: Sequence[str] | None) -> int:
         return _report_signal("terminated", failures.TERMINATED)
     except Exception as error:
         if arguments is not None and arguments.debug:
-            import traceback
-
             print_error(traceback.format_exc(), end="")
         code, text = failures.explain(error)
         print_error(f"streamlog: {text}")
@@ -113,7 +111,6 @@ def _readable_warnings() -> Iterator[None]:
 @contextmanager
 def _readable_log_records() -> Iterator[None]:
     """Escape the log records, including their tracebacks, that are printed because no handler is configured."""
-    import logging
 
     class Readable(logging.Formatter):
         def format(self, record: logging.LogRecord) -> str:

@@ -6,8 +6,6 @@ does the same for the Python API.
 Sources: `kcat -h` (1.7), Kafka's bin/kafka-*.sh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@
 progress bars are plain text. All text passes through `readable`, because names and values come from other programs.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
@@ -14,13 +12,15 @@ from contextlib import contextmanager
 from datetime import UTC
 from itertools import chain, islice
 from typing import IO, Any, BinaryIO
+lazy from shutil import get_terminal_size
 
 import msgspec
 
 from streamlog.cli.failures import about
-from streamlog.cli.progress import ProgressBar, make_progress
+from streamlog.dates import datetime
 from streamlog.errors.wording import readable, readable_lines
 from streamlog.runtime import platform
+lazy from streamlog.cli.progress import ProgressBar, make_progress
 
 _DIGITS = frozenset("0123456789")
 _LAYOUT_ROWS_MAX = 1_000
@@ -46,8 +46,6 @@ class Terminal:
     @property
     def width(self) -> int | None:
         """The terminal's width in characters, or None if stdout is not a terminal."""
-        from shutil import get_terminal_size
-
         return get_terminal_size().columns if self.is_terminal else None
 
     # -- results -----------------------------------------------------------------------------------
@@ -249,8 +247,6 @@ def when(timestamp_ms: int) -> str:
     """Format a record's timestamp in local time, or as a dash if it has none."""
     if timestamp_ms < 0:
         return "-"
-    from datetime import datetime
-
     try:
         local_time = datetime.fromtimestamp(timestamp_ms / 1000, UTC).astimezone()
     except OverflowError, OSError, ValueError:

@@ -3,8 +3,6 @@
 close --> stop each run --> wait for up to STOP_MS_MAX --> abandon those that remain --> close the clients
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar

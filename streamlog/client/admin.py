@@ -5,27 +5,22 @@ backend does not support raises `UnsupportedOperationError` or `ReadOnlyError`. 
 `Cluster` and `BrokerHandle` document the arguments and errors, and check that the cluster is open.
 """
 
-from __future__ import annotations
+from typing import Any, Protocol, Self
+lazy from collections.abc import Callable, Iterable, Mapping
+lazy from pathlib import Path
 
-from typing import TYPE_CHECKING, Any, Protocol
+lazy from streamlog.broker.replication.network import Network
+lazy from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.client.queues.backend import ShareGroups
+lazy from streamlog.config import ConsumerConfig, ProducerConfig
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.table_holds import Hold
+lazy from streamlog.storage.cleaner_report import CleanerReport
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from pathlib import Path
-    from typing import Self
-
-    from streamlog.broker.replication.network import Network
-    from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.client.queues.backend import ShareGroups
-    from streamlog.config import ConsumerConfig, ProducerConfig
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.table_holds import Hold
-    from streamlog.storage.cleaner_report import CleanerReport
-
-Quotas = dict[tuple[str | None, str | None], dict[str, float]]
+type Quotas = dict[tuple[str | None, str | None], dict[str, float]]
 """The quotas of Kafka clients, keyed by `(user, client_id)`."""
 
 
@@ -58,8 +53,10 @@ class ClientFactory(Protocol):
     def consumer_config(self) -> type[ConsumerConfig]:
         """The class that parses consumer options."""
 
-    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
-        """Create a producer's backend. `loop` is the caller's event loop, which must not block."""
+    def producer(
+        self, config: ProducerConfig, loop: CallersLoop | None, defers_fencing: bool = False
+    ) -> ProducerBackend:
+        """Create a producer's backend. See `ClusterClients._make_producer`. Only a directory defers fencing."""
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
         """Create a consumer."""

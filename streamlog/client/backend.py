@@ -18,27 +18,24 @@ group require running brokers, so only `BrokerCluster` and `Guest` implement `Wr
 mypy checks each implementation against these protocols wherever it is passed as one.
 """
 
-from __future__ import annotations
+from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
+from typing import Any, Literal, NoReturn, Protocol
+lazy from contextlib import AbstractContextManager
+lazy from pathlib import Path
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol
-
-if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-    from pathlib import Path
-
-    from streamlog.broker.coordinators.member_heartbeats import Heartbeats
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.partitions.reading import LogReader, PartitionLog
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.broker.turns.watching import Watcher
-    from streamlog.config import ClusterConfig, TopicConfig
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.metrics import MetricsRegistry
-    from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
-    from streamlog.runtime import Runtime
-
+lazy from streamlog.broker.coordinators.member_heartbeats import Heartbeats
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.reading import LogReader, PartitionLog
+lazy from streamlog.broker.requests.api import Produced
+lazy from streamlog.broker.requests.commits import Commit
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.broker.turns.watching import Watcher
+lazy from streamlog.config import ClusterConfig, TopicConfig
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.metrics import MetricsRegistry
+lazy from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
+lazy from streamlog.runtime import Runtime
 
 type BackendKind = Literal["exclusive", "reader", "shared", "kafka"]
 
@@ -174,6 +171,13 @@ class LogBackend(Backend, Protocol):
     def partition(self, topic: str, number: int) -> Partition:
         """Return the leader replica of a partition, like `Backend.partition`."""
 
+    @property
+    def brokers(self) -> Sized:
+        """The brokers, or their IDs."""
+
+    def views_of(self, names: Sequence[str]) -> list[tuple[str, Sequence[ReplicaState]]]:
+        """Return the `topic_views` of several topics. With one broker, they are those of one moment."""
+
     def any_replica(self, topic: str, number: int) -> Partition:
         """Return any available replica to wait on, or raise LeaderNotAvailableError if there is none."""
 
@@ -246,7 +250,12 @@ class WritableBackend(LogBackend, Protocol):
     @property
     def wait(self) -> Callable[[Pending, int], None]: ...
 
+    def commit_route(self) -> CommitRoute:
+        """Return the brokers if they run in this process, or else the guest that reaches them."""
+
     def new_producer_id(self) -> int: ...
+
+    def has_open_transaction(self, transactional_id: str) -> bool: ...
 
     def call_transaction(self, transactional_id: str, event: Any, timeout_ms: int) -> tuple[int, int]:
         """Send an event to a transaction coordinator, with retries. Return the new producer id and epoch."""
@@ -288,6 +297,20 @@ class ReaderBackend(ReadOnlyBackend, Protocol):
 
     def wait_for_high_watermarks(self, partitions: Iterable[tuple[str, int]]) -> None:
         """Wait until the stored high watermarks of some partitions include the records that are now committed."""
+
+
+class CommitRoute(Protocol):
+    """The way by which a `Commit` reaches its broker."""
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether a reply can be lost, so that a commit needs a sequence number."""
+
+    @property
+    def topics(self) -> dict[str, TopicImage]: ...
+
+    def send_commit(self, commit: Commit, timeout_ms: int) -> list[Produced]:
+        """Send a commit, and return the reply. Raises NetworkError, ClosedError or StreamlogTimeoutError."""
 
 
 class SharedBackend(WritableBackend, Protocol):

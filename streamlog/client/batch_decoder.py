@@ -3,8 +3,6 @@
 This reports no errors. If it returns None, the caller decodes each record, which gives the error and its offset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -16,7 +14,7 @@ from streamlog.client.record_serdes import ByTopic, is_built_in
 from streamlog.columns import Columns
 from streamlog.record import Headers, Record
 
-Column = Sequence[bytes | None]
+type Column = Sequence[bytes | None]
 
 
 class BatchDecoder:

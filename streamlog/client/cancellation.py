@@ -3,13 +3,9 @@
 Ctrl-C interrupts only the main thread, or cancels an asyncio task. That thread or task then cancels the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 
 class Cancelled(BaseException):
@@ -40,7 +36,7 @@ class Cancellation:
         for callback in self._callbacks.copy():
             callback()
 
-    def run(self, call: Callable[[], T]) -> T | None:
+    def run[T](self, call: Callable[[], T]) -> T | None:
         """Call a function in such a way that `cancel` stops the SQL statements that it executes.
 
         Args:

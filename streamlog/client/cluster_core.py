@@ -4,25 +4,18 @@ A module that needs only a cluster's backend, runtime, components or schemas nam
 creates clients or topics names `services.cluster_clients.ClusterClients`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self, cast
 
 from streamlog.client.components import Component, Components
 from streamlog.runtime import new_process_lock
 from streamlog.runtime.nonblocking import check_may_block
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.schema_registry import SchemaRegistry
+lazy from streamlog.runtime import Runtime
+lazy from streamlog.schemas.opening import embedded_registry
 
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.client.backend import Backend
-    from streamlog.client.schema_registry import SchemaRegistry
-    from streamlog.runtime import Runtime
-
-
-SCHEMAS: Final = "streamlog.schemas.opening"
 _first_use: Final = new_process_lock()
 
 
@@ -34,6 +27,8 @@ class ClusterCore:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
+        self._own_check: Callable[[], None] | None = None
+        """Replaces the backend's `check_usable`. That is looked up at each call, because a fork can change it."""
         self._components = Components()
         self._closed = False
 
@@ -50,13 +45,13 @@ class ClusterCore:
         or hands the directory over.
         It is false with `mode="r"` and for Apache Kafka.
         """
-        self._check_open()
+        check_open(self)
         return self._backend.is_owner
 
     @property
     def topics(self) -> list[str]:
         """The sorted names of all topics, excluding internal topics."""
-        self._check_open()
+        check_open(self)
         return sorted(topic.name for topic in list(self._backend.topics.values()) if not topic.is_hidden)
 
     @property
@@ -70,15 +65,10 @@ class ClusterCore:
             ```
         """
         if self._schemas is None:
-            registry = schemas_implementation().embedded_registry(self)
+            registry = embedded_registry(cast(Any, self))
             with _first_use:  # threads must share one registry, or their changes would fence each other
                 self._schemas = self._schemas or registry
         return self._schemas
-
-    def _check_open(self) -> None:
-        self._backend.check_usable()
-        if self._closed:
-            self._backend.raise_closed()
 
     def _without_handle(self) -> Self:
         return self
@@ -88,13 +78,6 @@ class AsyncCore:
     """The base class of an asyncio cluster, for the modules below `Cluster` that accept one."""
 
 
-def schemas_implementation() -> Any:
-    """Import the schema registries by name, because they belong to a higher layer."""
-    from importlib import import_module
-
-    return import_module(SCHEMAS)
-
-
 def backend_of(cluster: ClusterCore) -> Backend:
     """Return the cluster's backend."""
     return cluster._backend
@@ -102,7 +85,9 @@ def backend_of(cluster: ClusterCore) -> Backend:
 
 def check_open(cluster: ClusterCore) -> None:
     """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
-    cluster._check_open()
+    (cluster._own_check or cluster._backend.check_usable)()
+    if cluster._closed:
+        cluster._backend.raise_closed()
 
 
 def runtime_of(cluster: ClusterCore) -> Runtime:
@@ -151,7 +136,7 @@ def component_of[ClusterT: ClusterCore, ComponentT: Component, *Arguments](
     concurrent callers may each do so.
     """
     components = cluster._components
-    component = components.find(kind, arguments)
+    component: ComponentT | None = components.find((kind, arguments))
     if component is None:
         component = components.keep(kind, arguments, kind(without_handle(cluster), *arguments))
     return component
@@ -162,7 +147,7 @@ def topic_component_of[ClusterT: ClusterCore, ComponentT: Component](
 ) -> ComponentT:
     """Like `component_of`, for a cache that is dropped some time after its topic has been deleted."""
     components = cluster._components
-    component = components.find(kind, (topic,))
+    component: ComponentT | None = components.find((kind, (topic,)))
     if component is None:
         created = kind(without_handle(cluster), topic)
         component = components.keep_for_topic(kind, topic, created, partial(_topic_names, cluster))

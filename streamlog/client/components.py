@@ -1,10 +1,8 @@
 """The registry of the objects that a cluster closes first, while it still accepts records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from functools import partial
-from typing import Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from streamlog.client.deleted_topics import DeletedTopics
 from streamlog.runtime import call_all
@@ -17,14 +15,13 @@ class Component(Protocol):
     def close(self) -> Callable[[], object]: ...
 
 
-ComponentT = TypeVar("ComponentT", bound=Component)
-
-
 class Components:
     """The components of one cluster. Each change is a single dict operation, so threads need no lock."""
 
     def __init__(self) -> None:
         self._by_key: dict[object, Component] = {}
+        self.find: Callable[[tuple[object, object]], Any] = self._by_key.get
+        """Returns the component that was created by a pair of a kind and its arguments, or None."""
         self._kinds_by_topic: dict[str, set[object]] = {}
         self._deleted = DeletedTopics()
 
@@ -34,15 +31,13 @@ class Components:
         self._by_key[key] = component
         return partial(self._remove, key)
 
-    def find(self, kind: Callable[..., ComponentT], arguments: object) -> ComponentT | None:
-        """Return the component that was created by `kind` from `arguments`, if there is one."""
-        return cast("ComponentT | None", self._by_key.get((kind, arguments)))
-
-    def keep(self, kind: Callable[..., ComponentT], arguments: object, created: ComponentT) -> ComponentT:
+    def keep[ComponentT: Component](
+        self, kind: Callable[..., ComponentT], arguments: object, created: ComponentT
+    ) -> ComponentT:
         """Register a component for `find` and return it, or return the one that another thread registered first."""
         return cast("ComponentT", self._by_key.setdefault((kind, arguments), created))
 
-    def keep_for_topic(
+    def keep_for_topic[ComponentT: Component](
         self,
         kind: Callable[..., ComponentT],
         topic: str,
@@ -57,7 +52,7 @@ class Components:
         self._kinds_by_topic.setdefault(topic, set()).add(kind)
         return self.keep(kind, (topic,), created)
 
-    def of_type(self, kind: type[ComponentT]) -> list[ComponentT]:
+    def of_type[ComponentT: Component](self, kind: type[ComponentT]) -> list[ComponentT]:
         """Return the components that are instances of a class."""
         return [component for component in self._by_key.copy().values() if isinstance(component, kind)]
 

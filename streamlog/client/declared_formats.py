@@ -1,9 +1,6 @@
 """Resolve the `key` and `value` of `declare_topic` to serdes, and describe what a serde writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from datetime import date, datetime
 from enum import Enum
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
@@ -11,12 +8,13 @@ from uuid import UUID
 import msgspec
 
 from streamlog.client import serde
+from streamlog.dates import date, datetime
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.descriptions import TEXT, Encoding
 from streamlog.values.foreign_types import declared_class, python_integer, python_scalar, union_members
-from streamlog.values.keys import text_of, value_of
 from streamlog.values.shapes import TypeShape
+lazy from streamlog.values.keys import text_of, value_of
 
 _PARSERS: Final[dict[type, Callable[[str], Any]]] = {int: int, UUID: UUID, date: date.fromisoformat}
 _BUILT_IN: Final = (

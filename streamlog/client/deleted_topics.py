@@ -1,7 +1,5 @@
 """Find the deleted topics among those for which an object keeps state, since it is told of no deletion."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container
 from typing import Final
 

@@ -1,28 +1,18 @@
 """Topic handles, which are accepted in place of a topic's name and bring the formats of `declare_topic`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Never
 
-from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import K_co, V_co
-
-if TYPE_CHECKING:
-    from streamlog.client.serde import Serde
-
-T = TypeVar("T")
-RowT = TypeVar("RowT")
-"""The type of a table's rows. That of its records also has None, which deletes a row."""
-NoneT = TypeVar("NoneT", bound=None, default=Never)
-"""None if the function of an update can delete its row. With an overload for that, mypy infers Any for a lambda."""
-K = TypeVar("K", default=Any)
-V = TypeVar("V", default=Any)
+lazy from streamlog.client.serde import Serde
 
 
-class Deletion(Generic[NoneT]):
-    """The class of `DELETE`. Its type parameter lets a type checker infer that `update` can return None."""
+class Deletion[NoneT: None = Never]:
+    """The class of `DELETE`. Its type parameter lets a type checker infer that `update` can return None.
+
+    `NoneT` is None if the function can delete its row. With an overload for that, mypy infers Any for a lambda.
+    """
 
     def __reduce__(self) -> str:
         return "DELETE"
@@ -47,17 +37,15 @@ OMITTED: Final[Any] = _Omitted()
 def selection[T](option: str, value: T) -> T | None:
     """Return an argument that selects what a call reads or changes, or None if it is `OMITTED`. Reject None itself."""
     if value is None:
-        raise as_mistake(
-            invalid_argument(option, value, "a value; to select all, omit the argument", allowed="not None")
-        )
+        raise invalid_argument(option, value, "a value; to select all, omit the argument", allowed="not None")
     return None if value is OMITTED else value
 
 
 class Formats(NamedTuple):
     """The serdes and the kind with which a topic was declared."""
 
-    key: Serde[Any]
-    value: Serde[Any]
+    key: "Serde[Any]"
+    value: "Serde[Any]"
     is_table: bool
     check_write: Callable[[], None] | None = None
     """Raises if the topic must not be written through the handle yet."""

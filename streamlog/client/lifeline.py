@@ -11,8 +11,6 @@ alive. They belong to the handle's `Lifeline` object, which the engine reaches o
 (`Link`).
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable

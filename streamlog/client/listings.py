@@ -1,7 +1,5 @@
 """Describing the topics of a listing while other clients may delete them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from typing import Protocol
 

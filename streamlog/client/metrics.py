@@ -14,27 +14,26 @@ Not implemented: record-queue-time, metadata-age, throttle times, poll-idle-rati
 network between client and broker).
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
-from streamlog.errors import StreamlogError
+from streamlog.errors import BufferExhaustedError, InvalidTimestampError, RecordTooLargeError, StreamlogError
 from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name, mean_of
 from streamlog.runtime.activity import PROCESS
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.config import ProducerConfig
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.config import ProducerConfig
 
 PRODUCER: Final = "kafka.producer:type=producer-metrics"
 PRODUCER_TOPIC: Final = "kafka.producer:type=producer-topic-metrics"
 FETCHING: Final = "kafka.consumer:type=consumer-fetch-manager-metrics"
 COORDINATION: Final = "kafka.consumer:type=consumer-coordinator-metrics"
 CONSUMER: Final = "kafka.consumer:type=consumer-metrics"
+
+REJECTIONS: Final = (RecordTooLargeError, InvalidTimestampError, BufferExhaustedError)
+"""The errors of a send that count as failed records. Kafka's producer does not count mistakes in the program."""
 
 _HOUR_SECONDS: Final = 3_600
 _UNKNOWN_OFFSET: Final = -1
@@ -43,12 +42,13 @@ _UNKNOWN_OFFSET: Final = -1
 class TopicTraffic:
     """Counters for the traffic between one client and one topic."""
 
-    __slots__ = ("bytes", "errors", "records", "retries")
+    __slots__ = ("bytes", "errors", "records", "rejections", "retries")
 
     def __init__(self) -> None:
         self.records = 0
         self.bytes = 0
         self.errors = 0
+        self.rejections = 0  # the errors that `send` raised, whose records were never in a batch
         self.retries = 0  # counted in records
 
 
@@ -79,7 +79,7 @@ class BatchSender(Protocol):
 
 
 class ProducerTraffic:
-    """The metrics of one producer. All but the retry counts are updated under the producer's lock."""
+    """The metrics of one producer. All but the counts of retries and rejections are updated under the producer's lock."""
 
     def __init__(self, registry: MetricsRegistry, producer: BatchSender, now_ms: int) -> None:
         self.client_id = f"producer-{registry.next_number('producer')}"
@@ -97,7 +97,8 @@ class ProducerTraffic:
 
     def _written(self) -> dict[str, int]:
         return {
-            topic: max(0, counts.records - counts.errors) for topic, counts in self._topics.copy().items()
+            topic: max(0, counts.records - counts.errors + counts.rejections)
+            for topic, counts in self._topics.copy().items()
         }
 
     def settled(self, batch: ProducerBatch) -> None:
@@ -120,6 +121,12 @@ class ProducerTraffic:
         traffic.records += records
         traffic.bytes += batch.sent_bytes
         self._batches.append((records, batch.size_bytes, batch.sent_bytes, took_us))
+
+    def rejected(self, topic: str, records: int) -> None:
+        """Count the records of a send that has raised one of `REJECTIONS`."""
+        traffic = self._topic(topic)
+        traffic.errors += records
+        traffic.rejections += records
 
     def retried(self, topic: str, records: int) -> None:
         """Count records that are being resent. The dispatcher calls this under its lock."""

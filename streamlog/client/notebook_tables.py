@@ -4,18 +4,14 @@ They read only metadata and offsets. Each function returns None if that fails, f
 is closed, and the notebook then shows the object's `repr`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.rows_html import ROWS_MAX, Unknown, table_html
 from streamlog.errors import StreamlogError, UnsupportedOperationError
-
-if TYPE_CHECKING:
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topic_metadata import PartitionedTopic
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topic_metadata import PartitionedTopic
 
 
 def cluster_html(cluster: ClusterClients) -> str | None:

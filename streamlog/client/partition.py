@@ -1,10 +1,8 @@
 """The `Partition` class, which queries the cluster each time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import filterfalse
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -23,12 +21,12 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.errors.wording import invalid_argument
-from streamlog.format.resent_headers import is_copy_for_group
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.reading import PartitionLog
-    from streamlog.client.backend import Backend, LogBackend
+lazy from streamlog.broker.partitions.reading import PartitionLog
+lazy from streamlog.client.backend import Backend, LogBackend
+lazy from streamlog.client.consuming.assigned_partition import read_block
+lazy from streamlog.client.consuming.offsets import checked_count
+lazy from streamlog.format.resent_headers import is_copy_for_group
 
 READ_BYTES_MAX = 8 * 1024 * 1024
 
@@ -219,8 +217,6 @@ class Partition(PartitionInfo):
             OffsetNotAvailableError: The new leader did not learn in time which records are replicated.
             ConfigError: An argument is invalid.
         """
-        from streamlog.client.consuming.offsets import checked_count
-
         checked_count("max_records", max_records)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
             raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
@@ -250,8 +246,6 @@ class Partition(PartitionInfo):
         if backend.kind == "kafka":
             _, batches = backend.leader_of(hosted).reader.read(hosted, offset, bytes_max, isolation_level)
             return (batches[0].found, batches[0].next_offset) if batches else ([], offset)
-        from streamlog.client.consuming.assigned_partition import read_block
-
         return read_block(cast("LogBackend", backend), hosted, offset, isolation_level, bytes_max)
 
     def replica_states(self) -> dict[int, ReplicaStatus]:

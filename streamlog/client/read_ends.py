@@ -13,9 +13,7 @@ Apache Kafka has no snapshots, and does not report how far it has compacted. The
 a gap in the offsets, and the remaining records are fetched without waiting for the reader until a range has no gap.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from streamlog.broker.partitions.reading import (
     READ_UNCOMMITTED,
@@ -28,13 +26,11 @@ from streamlog.broker.partitions.reading import (
 from streamlog.errors import AuthorizationError, CorruptRecordError, UnknownTopicOrPartitionError
 from streamlog.storage.checkpoints import load_compacted_end
 from streamlog.storage.records import read_records
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.partitions.reading import PartitionLog
-    from streamlog.client.backend import Backend, LogBackend
-    from streamlog.record import Record
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.reading import PartitionLog
+lazy from streamlog.client.backend import Backend, LogBackend
+lazy from streamlog.record import Record
+lazy from streamlog.storage.env_transactions import Snapshot
 
 MOVES_MAX: Final = 2
 """The number of times that an end moves before the remaining records are kept in memory."""
@@ -47,7 +43,7 @@ class Rest(NamedTuple):
     """The part of a log that a read needs in addition."""
 
     end_offset: int
-    records: list[Record] | None
+    records: "list[Record] | None"
     """The records up to that offset, or None if the reader must fetch them itself."""
 
 
@@ -86,10 +82,12 @@ class ReadEnd:
     def _stored_rest(
         self, backend: LogBackend, partition: Partition, offset: int, isolation_level: str
     ) -> Rest | None:
-        if not partition.config.compacts:
-            return None
         topic_id = partition.topic_id
         try:
+            # A guest's partition keeps the options that its topic had at first.
+            policy = backend.topic(partition.topic).config.get("cleanup.policy", "")
+            if not (partition.config.compacts or "compact" in policy):
+                return None
             partition = backend.partition(partition.topic, partition.number)
         except UnknownTopicOrPartitionError:
             return None

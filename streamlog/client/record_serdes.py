@@ -7,26 +7,24 @@ A failure of the registry is not a failure of the record, so it is never reporte
 `DeserializationError`, which an error policy could skip.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from itertools import repeat
 from sys import maxsize
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from inspect import iscoroutinefunction
 
 from streamlog.client import serde
 from streamlog.client.handles import Formats, Handle, check_writable, formats_of, name_of
-from streamlog.client.write_check import WriteCheck
 from streamlog.errors import ConfigError
 from streamlog.errors.schemas import SchemaRegistryUnavailableError, is_fault_of_record
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.producing.checks import check_headers
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.client.write_check import WriteCheck
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.record import Record
-
-HeaderList = list[tuple[str, "bytes | None"]]
+type HeaderList = list[tuple[str, "bytes | None"]]
 _SCHEMA_HEADERS: Final = ("__key_schema_id", "__value_schema_id")
 _FRAMES_MAX: Final = 10_000
 
@@ -95,8 +93,6 @@ class _Side:
     """The serde for keys or for values, which is bound to each topic on first use."""
 
     def __init__(self, spec: Any, option: str, cluster: ClusterCore, check: WriteCheck | None = None) -> None:
-        from inspect import iscoroutinefunction
-
         of_registry = _of_registry(spec)
         self.option = option
         self.name = type(spec).__name__ if of_registry is None else of_registry.name
@@ -245,8 +241,6 @@ class RecordSerializer:
         return self._key(topic, key, listed), self._value(topic, value, listed), listed or None
 
     def _without_ids(self, headers: Any) -> HeaderList:
-        from streamlog.client.producing.checks import check_headers
-
         replaced = [_SCHEMA_HEADERS[side.option.startswith("value")] for side in self._sides]
         return [header for header in check_headers(headers) if header[0] not in replaced]
 

@@ -8,22 +8,18 @@ Invariants:
  2. Memory use does not depend on the length of the run.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from math import ceil, expm1, log
 from operator import sub
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.client.report import Latency, Report, StepReport, StoreReport
 from streamlog.runtime import new_reentrant_lock
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.record import Record
+lazy from streamlog.runtime.clock import Clock
 
 SAMPLE_RECORDS: Final = 64
 """The maximum number of timestamps sampled from a poll, or from one partition of a batch."""

@@ -3,8 +3,6 @@
 A figure that is unknown or does not apply is `None`, never zero. `recording.py` collects the figures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

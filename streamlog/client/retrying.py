@@ -3,11 +3,9 @@
 Source: Kafka's `default.api.timeout.ms`, which limits consumer calls that have no timeout argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog.errors import (
     CoordinatorLoadInProgressError,
@@ -21,9 +19,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
     UnstableOffsetCommitError,
 )
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
+lazy from streamlog.client.backend import Backend
 
 COORDINATOR_MOVES: Final = (
     CoordinatorLoadInProgressError,

@@ -1,20 +1,19 @@
 """The results of SQL statements: rows with named columns, convertible to pandas and Arrow."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, overload
+from itertools import repeat
+from typing import Any, Final, overload
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.errors import UnsupportedOperationError
-
-if TYPE_CHECKING:
-    from streamlog.client.arrow.sql_results import ColumnType
+lazy from streamlog.client.arrow.sql_results import ColumnType, array_of
+lazy from streamlog.client.rows_html import html_of
 
 _EXAMPLES: Final = {
     "BOOLEAN": False, "INTEGER": 0, "BIGINT": 0, "DOUBLE": 0.0, "STRING": "", "TIMESTAMP": datetime(1970, 1, 1),
@@ -65,7 +64,13 @@ class Row:
         )
         return f"Row({shown})"
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, `__getattr__` would be called before the slots that it reads are set.
+        return _restored_row, (self._columns, self._values)
+
     def __getattr__(self, name: str) -> Any:
+        if name in self._columns:
+            return self._values[self._columns.index(name)]
         try:
             return self[name]
         except KeyError as error:
@@ -136,14 +141,17 @@ class Rows(Sequence[Row]):
         if _FASTAPI_ENCODERS in sys.modules:
             _register_with_fastapi(type(self))
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        if _FASTAPI_ENCODERS in sys.modules:  # this process may not have executed any SQL
+            _register_with_fastapi(type(self))
+
     def __repr__(self) -> str:
         text = f"Rows {len(self)}: {', '.join(self.columns)}" if self.columns else f"Rows: {self.message}"
         return f"<{'; '.join([text, *map(str, self.warnings)])}>"
 
     def _repr_html_(self) -> str | None:
         """Return a table for notebooks, or None for a push query, whose rows would have to be waited for."""
-        from streamlog.client.rows_html import html_of
-
         return html_of(self) if self.is_finite else None
 
     def __len__(self) -> int:
@@ -152,8 +160,7 @@ class Rows(Sequence[Row]):
     def __iter__(self) -> Iterator[Row]:
         if _POLARS_CONSTRUCTORS in sys.modules:
             _register_with_polars()
-        columns = self.columns
-        return (Row(columns, values) for values in self._values)
+        return map(Row, repeat(self.columns), self._values)
 
     @overload
     def __getitem__(self, key: int) -> Row: ...
@@ -195,8 +202,6 @@ class Rows(Sequence[Row]):
         return self._table(is_strict=False)
 
     def _table(self, is_strict: bool) -> Any:
-        from streamlog.client.arrow.sql_results import array_of
-
         arrow = _imported("pyarrow", "conversion to Arrow" if is_strict else "arrow()")
         arrays = [
             array_of(arrow, *pair, is_strict) for pair in zip(self._by_column(), self.types, strict=True)
@@ -224,6 +229,13 @@ class Rows(Sequence[Row]):
         if not self._values:
             return [[] for _ in self.columns]
         return [list(column) for column in zip(*self._values, strict=True)]
+
+
+def _restored_row(columns: Sequence[str], values: Sequence[Any]) -> Row:
+    """Create a row that was pickled or copied, possibly in a process that has not executed any SQL."""
+    if _FASTAPI_ENCODERS in sys.modules:
+        _register_with_fastapi(Rows)
+    return Row(columns, values)
 
 
 @cache

@@ -1,16 +1,12 @@
 """Render rows as an HTML table for notebooks. All text is escaped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from html import escape
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.rows import Rows
+lazy from streamlog.client.rows import Rows
 
 ROWS_MAX: Final = 20
 COLUMNS_MAX: Final = 50

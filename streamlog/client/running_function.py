@@ -1,7 +1,5 @@
 """The `transact` function that the caller is in. Every plain read and write consults this, so it imports little."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 
@@ -9,7 +7,7 @@ from streamlog.errors import IllegalStateError
 
 running_function: Final[ContextVar[list[bool] | None]] = ContextVar("streamlog.transact", default=None)
 """The list is emptied when the function ends, because a task that it has created keeps the context."""
-READ_ADVICE: Final = "read with transaction.get() or transaction.items(), or before transact()"
+READ_ADVICE: Final = "read with transaction.get(), find() or items(), or before transact()"
 WRITE_ADVICE: Final = "use the transaction's own methods, or make the call after transact() has returned"
 
 

@@ -1,17 +1,13 @@
 """The interface of `Cluster.schemas`, and the values that it returns. `streamlog.schemas` implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from streamlog.client.handles import OMITTED
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
-    from streamlog.runtime.http_server import HttpServer
+lazy from streamlog.record import Record
+lazy from streamlog.runtime.http_server import HttpServer
 
 
 class SchemaReference(NamedTuple):
@@ -95,7 +91,7 @@ class Decoded(msgspec.Struct, frozen=True):
     message: str | None = None
 
 
-References = Iterable[SchemaReference | tuple[str, str, int] | Mapping[str, Any]]
+type References = Iterable[SchemaReference | tuple[str, str, int] | Mapping[str, Any]]
 
 
 class SchemaRegistry(Protocol):

@@ -14,21 +14,17 @@ These rules apply to every serde:
    scalars, and subclasses of `int`, `float`, `str` and `bytes`. streamlog depends on none of these libraries.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
+from typing import Any, NoReturn, Protocol, cast, overload
+lazy from typing import TypeForm
 
 import msgspec
 
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
-from streamlog.errors.schemas import is_mistake
 from streamlog.errors.wording import closest
 from streamlog.record import Headers
-from streamlog.values.class_fields import compared_fields, field_names
-from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
 from streamlog.values.foreign_types import (
     declared_class,
     encode_hook,
@@ -38,20 +34,17 @@ from streamlog.values.foreign_types import (
     storing_defaults,
     union_members,
 )
-from streamlog.values.keys import NULL_KEY
-from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_model, model_decoder
-from streamlog.values.text_classes import text_class_name
+lazy from streamlog.client.cluster_core import AsyncCore, ClusterCore
+lazy from streamlog.client.schema_registry import References
+lazy from streamlog.schemas import serdes as schema_serdes
+lazy from streamlog.values.class_fields import compared_fields, decoded_type, field_names
+lazy from streamlog.values.dataclass_unions import by_tag, tagging, tags_of
+lazy from streamlog.values.keys import NULL_KEY
+lazy from streamlog.values.pydantic_models import decode_hook, is_complete, is_table_model, model_decoder
+lazy from streamlog.values.text_classes import text_class_name
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeForm
-
-    from streamlog.client.cluster_core import AsyncCore, ClusterCore
-    from streamlog.client.schema_registry import References
-
-T = TypeVar("T", default=Any)
-
-Serializer = Callable[[object], "bytes | None"]
-Deserializer = Callable[["bytes | None"], object]
+type Serializer = Callable[[object], "bytes | None"]
+type Deserializer = Callable[["bytes | None"], object]
 
 SHOWN_CHARS_MAX = 80
 UNION_MEMBERS = (
@@ -61,7 +54,7 @@ UNION_MEMBERS = (
 _BYTES_TYPES = frozenset({bytes, type(None)})
 
 
-class Serde(msgspec.Struct, Generic[T], frozen=True):
+class Serde[T = Any](msgspec.Struct, frozen=True):
     """A serializer and its matching deserializer. Neither is ever called with `None`.
 
     Attributes:
@@ -86,7 +79,7 @@ class Serde(msgspec.Struct, Generic[T], frozen=True):
         return f"<Serde {self.name}>"
 
 
-class TypedSerde(Serde[T], frozen=True, kw_only=True):
+class TypedSerde[T = Any](Serde[T], frozen=True, kw_only=True):
     """A built-in serde that keeps its type, from which a topic's description is derived."""
 
     of_type: Any = None
@@ -99,7 +92,7 @@ class TypedSerde(Serde[T], frozen=True, kw_only=True):
         return self.name.partition("(")[0]
 
 
-class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
+class DeclaredSerde[T = Any](TypedSerde[T], frozen=True, kw_only=True):
     """The serde of one topic's class, which knows of the topic's other writers; see `declared_reading`."""
 
     imported: Any
@@ -108,20 +101,20 @@ class DeclaredSerde(TypedSerde[T], frozen=True, kw_only=True):
     """Returns the fastest serde for some values and their headers, or None if the headers affect the result."""
 
 
-class OrderedKeySerde(TypedSerde[T], frozen=True, kw_only=True):
+class OrderedKeySerde[T = Any](TypedSerde[T], frozen=True, kw_only=True):
     """The serde of a table's keys whose fields have another order than in their class; see `key_order`."""
 
     field_order: tuple[str, ...]
 
 
-def decoder_for(codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
+def decoder_for[T](codec: Serde[T], headers: Headers) -> Callable[[bytes], T]:
     """Return the function that decodes the value of a record with these headers."""
     if headers and isinstance(codec, DeclaredSerde):
         return lambda data: codec.imported.decode(data, headers)
     return codec.deserialize
 
 
-class BoundSerde(Protocol[T]):
+class BoundSerde[T = Any](Protocol):
     """A serde of the schema registry for the keys or values of one topic; see `SchemaSerde.bind`."""
 
     def prepare(self) -> None:
@@ -150,7 +143,7 @@ class BoundSerde(Protocol[T]):
         """
 
 
-class SchemaSerde(Serde[T], frozen=True, kw_only=True):
+class SchemaSerde[T = Any](Serde[T], frozen=True, kw_only=True):
     """A serde that uses the schema registry. Create one with `avro`, `json_schema` or `protobuf`.
 
     Producers, consumers and streams bind it to their cluster and topic, so one object can serve them all.
@@ -178,7 +171,7 @@ class SchemaSerde(Serde[T], frozen=True, kw_only=True):
         Returns:
             An object with the methods `serialize` and `deserialize`.
         """
-        bound: BoundSerde[T] = _schema_serdes().Bound(self, cluster, topic, key)
+        bound: BoundSerde[T] = schema_serdes.Bound(self, cast(Any, cluster), topic, key)
         return bound
 
 
@@ -219,9 +212,9 @@ def _decode_int64(data: bytes) -> int:
 @overload
 def json(of_type: None = None) -> Serde[Any]: ...
 @overload
-def json(of_type: type[T]) -> Serde[T]: ...
+def json[T](of_type: type[T]) -> Serde[T]: ...
 @overload
-def json(of_type: TypeForm[T]) -> Serde[T]: ...
+def json[T](of_type: TypeForm[T]) -> Serde[T]: ...
 @overload
 def json(of_type: object) -> Serde[Any]: ...
 def json(of_type: Any = None) -> Serde[Any]:
@@ -254,9 +247,9 @@ def json(of_type: Any = None) -> Serde[Any]:
 @overload
 def msgpack(of_type: None = None) -> Serde[Any]: ...
 @overload
-def msgpack(of_type: type[T]) -> Serde[T]: ...
+def msgpack[T](of_type: type[T]) -> Serde[T]: ...
 @overload
-def msgpack(of_type: TypeForm[T]) -> Serde[T]: ...
+def msgpack[T](of_type: TypeForm[T]) -> Serde[T]: ...
 @overload
 def msgpack(of_type: object) -> Serde[Any]: ...
 def msgpack(of_type: Any = None) -> Serde[Any]:
@@ -275,7 +268,7 @@ def msgpack(of_type: Any = None) -> Serde[Any]:
     return _msgspec_serde("msgpack", of_type)
 
 
-def avro(
+def avro[T](
     schema: type[T] | str | Mapping[str, Any],
     *,
     subject: str | None = None,
@@ -311,7 +304,7 @@ def avro(
     return _schema_serde("AVRO", schema, subject, auto_register, id_in, references)
 
 
-def json_schema(
+def json_schema[T](
     schema: type[T] | str | Mapping[str, Any],
     *,
     subject: str | None = None,
@@ -339,7 +332,7 @@ def json_schema(
     return _schema_serde("JSON", schema, subject, auto_register, id_in, references)
 
 
-def protobuf(
+def protobuf[T](
     message: type[T], *, subject: str | None = None, auto_register: bool = True, id_in: str = "prefix"
 ) -> SchemaSerde[T]:
     """Create a serde for Protobuf with a registered schema. This requires the `protobuf` extra.
@@ -376,17 +369,10 @@ def _schema_serde(
                 value=_shown(value),
                 allowed=allowed,
             )
-    model = _schema_serdes().model_of(type, schema, references)
+    model = schema_serdes.model_of(type, schema, references)
     return SchemaSerde(
         _unbound, _unbound, model.name, subject=subject, auto_register=auto_register, id_in=id_in, model=model
     )
-
-
-def _schema_serdes() -> Any:
-    """Import the implementation, which is in a higher layer."""
-    from importlib import import_module
-
-    return import_module("streamlog.schemas.serdes")
 
 
 def _unbound(value: object) -> NoReturn:
@@ -408,6 +394,8 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
     classes = union_members(of_type)
     try:
         tags = tags_of(classes)
+    except NameError as error:
+        raise _unknown_name(name, codec, error) from error
     except TypeError as error:
         raise ConfigError(f"unsupported type for {name}: {error}", option=codec, value=name) from None
     if tags:
@@ -441,7 +429,7 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
                     return encode_one(value)
                 if adapter is not None and (omitted := omitted_fields(cls)):
                     base = next(base for base in classes if issubclass(cls, base))
-                    raise SerializationError(dropped_fields(cls, base, omitted), is_mistake=True)
+                    raise SerializationError(dropped_fields(cls, base, omitted))
             if adapter is not None:
                 for field in field_names(cls) or () if has_tables else ():
                     getattr(value, field)  # SQLAlchemy loads the fields that a commit has expired
@@ -452,7 +440,7 @@ def _msgspec_serde(codec: str, of_type: Any, untagged: str = "", hook: Any = enc
 
     direct = Serde(checked(encode), decode, name, checked(encode_key))
     if adapter is None:
-        direct = Serde(encode, decoder(of_type, dec_hook=decode_hook).decode, name, encode_key)
+        direct = Serde(encode, decoder(decoded_type(of_type), dec_hook=decode_hook).decode, name, encode_key)
     elif is_complete(adapter) and not has_tables:
         dump = adapter.serializer.to_python
         direct = Serde(
@@ -489,9 +477,12 @@ def rebuilt(codec: Serde[Any], *, untagged: str = "", hook: Any = encode_hook) -
 def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callable[[bytes], Any]:
     """Return msgspec's decoding function for a type. Raise ConfigError if no data could decode to it."""
     try:
-        decode: Callable[[bytes], Any] = decoder(of_type, dec_hook=decode_hook).decode
+        decoded = decoded_type(of_type)
+        decode: Callable[[bytes], Any] = decoder(decoded, dec_hook=decode_hook).decode
         if _is_opaque_class(of_type):
             raise TypeError("its fields are unknown")
+    except NameError as error:
+        raise _unknown_name(name, codec, error) from error
     except TypeError as error:
         allowed = (
             "a dataclass, msgspec.Struct, pydantic 2 model, TypedDict, NamedTuple or a type built of them"
@@ -504,7 +495,12 @@ def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callabl
             value=_shown(of_type),
             allowed=allowed,
         ) from error
-    return storing_defaults(decode, of_type)
+    return storing_defaults(decode, decoded)
+
+
+def _unknown_name(name: str, codec: str, error: NameError) -> ConfigError:
+    advice = "define or import the type of each field before this call, and not only under TYPE_CHECKING"
+    return ConfigError(f"cannot read the fields of {name}: {error}; {advice}", option=codec, value=name)
 
 
 def _is_opaque_class(of_type: object) -> bool:
@@ -662,7 +658,6 @@ def serialization_error(option: str, name: str, value: object, reason: object) -
         serde=name,
         given=_shown(value),
         given_type=type(value).__name__,
-        **({"is_mistake": True} if isinstance(reason, Exception) and is_mistake(reason) else {}),
     )
 
 

@@ -5,8 +5,6 @@ overload for each combination of a key serde and a value serde. Only type checke
 they cost no import time. `python -m tests.static.write` generates them from the decorated methods.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

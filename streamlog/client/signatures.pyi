@@ -6,9 +6,7 @@
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from re import Pattern
-from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
-
-from typing_extensions import TypeForm
+from typing import Any, Literal, Protocol, TypeAlias, TypeForm, TypeVar, Unpack, overload
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler

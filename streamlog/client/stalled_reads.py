@@ -1,17 +1,12 @@
 """The timeout of a read with `stop_at_end`, which would otherwise wait forever for brokers that are down."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterable
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from streamlog.client.backend import Backend
+lazy from streamlog.client.backend import Backend
 
 CHECK_INTERVAL_MS: Final = 1_000
 """On Apache Kafka, each check is a request, which a read that merely waits for its next fetch should not send."""

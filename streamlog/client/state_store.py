@@ -14,11 +14,11 @@ Invariants:
     growing.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
+lazy from hashlib import sha256
+lazy from tempfile import gettempdir, mkdtemp
 
 from streamlog.errors import (
     ClusterLockedError,
@@ -44,12 +44,8 @@ from streamlog.storage.memory_directories import create_temporary
 from streamlog.storage.owner_lock import DirectoryLock
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import sync_journal
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.runtime import Runtime
-    from streamlog.storage.env_transactions import WriteTransaction
+lazy from streamlog.runtime import Runtime
+lazy from streamlog.storage.env_transactions import WriteTransaction
 
 KEY_BYTES_MAX: Final = 511
 BLOCK_ENTRIES: Final = 1_000
@@ -241,14 +237,7 @@ def temporary_store(name: str, runtime: Runtime, directory: str | None = None) -
     Windows cannot delete open files, so there they are always in the latter. They are deleted when the store is
     closed, or by a later `sweep_memory`.
     """
-    from tempfile import gettempdir, mkdtemp
-
-    # The directory of a ":memory:" cluster is itself in memory.
-    places = (
-        []
-        if directory is None or filesystem.is_temporary(directory)
-        else [directory, os.path.dirname(directory)]
-    )
+    places = [] if directory is None or is_in_memory(directory) else [directory, os.path.dirname(directory)]
     parent = next((place for place in places if os.access(place, os.W_OK)), None)
     location = (
         create_temporary(gettempdir(), "store")
@@ -261,6 +250,16 @@ def temporary_store(name: str, runtime: Runtime, directory: str | None = None) -
         return store
     finally:
         remove_tree(location)
+
+
+def is_in_memory(directory: str) -> bool:
+    """Return whether a directory belongs to a ":memory:" cluster, whose files are themselves in memory."""
+    return filesystem.is_temporary(directory)
+
+
+def is_closed(store: StateStore) -> bool:
+    """Return whether a store has been closed, or was inherited through fork."""
+    return not store._directory.is_held
 
 
 def delete_store(location: str) -> None:
@@ -289,8 +288,6 @@ def file_name(name: object) -> str:
     )
     if len(safe) <= NAME_BYTES_MAX:
         return safe
-    from hashlib import sha256
-
     return f"{safe[: NAME_BYTES_MAX - 64]}%{sha256(name.encode('utf-8', 'surrogatepass')).hexdigest()}"
 
 

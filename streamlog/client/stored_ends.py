@@ -3,14 +3,10 @@
 The directory's owner acknowledges a record first, and stores the new high watermark up to 100 ms later.
 """
 
-from __future__ import annotations
+from typing import cast
+lazy from collections.abc import Iterable
 
-from typing import TYPE_CHECKING, cast
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.client.backend import Backend, ReaderBackend
+lazy from streamlog.client.backend import Backend, ReaderBackend
 
 
 def wait_for_stored_ends(backend: Backend, partitions: Iterable[tuple[str, int]]) -> None:

@@ -13,8 +13,6 @@ Sources: confluent-kafka-python (Producer, Consumer, AdminClient), kafka-python,
 clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 

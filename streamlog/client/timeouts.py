@@ -5,9 +5,8 @@ with a unit. Options have their unit in their name. A number above 300 causes a 
 probably meant milliseconds, as in other clients.
 """
 
-from __future__ import annotations
-
 from typing import Final
+lazy import warnings
 
 from streamlog.config.durations import Seconds, parse_duration
 from streamlog.errors import ConfigError
@@ -47,8 +46,6 @@ def milliseconds(call: str, timeout: Seconds | None, default_ms: int) -> int:
             allowed="seconds, a number >= 0",
         )
     if timeout > SECONDS_SUSPICIOUS:
-        import warnings
-
         warnings.warn(
             f"{call}(timeout={timeout:g}) means {timeout:g} seconds; did you mean {timeout / 1000:g} ({timeout:g} ms)?",
             stacklevel=3,

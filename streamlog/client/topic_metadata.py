@@ -1,14 +1,10 @@
 """The bases of `Topic`, which need only a backend: a topic's metadata, partitions and options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypeVar
 
-from streamlog.broker.partitions.min_isr import check_min_isr
-from streamlog.client.handles import Formats, Handle, K, V
+from streamlog.client.handles import Formats, Handle
 from streamlog.client.partition import Partition
-from streamlog.client.services.topic_options import topic_overrides
 from streamlog.client.suggestions import check_topic_options
 from streamlog.core.cluster.cluster_image import TopicImage
 from streamlog.errors import (
@@ -19,12 +15,16 @@ from streamlog.errors import (
 )
 from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import plural
+lazy from streamlog.broker.partitions.min_isr import check_min_isr
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.services.topic_options import topic_overrides
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
+# These are invariant, so that a type checker rejects a value of another type. Type parameters would be covariant.
+KeyT = TypeVar("KeyT", default=Any)
+ValueT = TypeVar("ValueT", default=Any)
 
 
-class TopicInfo(Handle[K, V]):
+class TopicInfo(Handle[KeyT, ValueT]):
     """The metadata and configuration of a topic, shared by the blocking and asyncio APIs.
 
     Attributes:
@@ -108,7 +108,7 @@ class TopicInfo(Handle[K, V]):
         return self._backend.topic(self.name)
 
 
-class PartitionedTopic(TopicInfo[K, V]):
+class PartitionedTopic[K = Any, V = Any](TopicInfo[K, V]):
     """The blocking access to a topic's partitions and options."""
 
     __slots__ = ()
@@ -145,6 +145,9 @@ class PartitionedTopic(TopicInfo[K, V]):
         numbers = range(len(self._image().partitions))
         return tuple(Partition(self._backend, self.name, number) for number in numbers)
 
+    def _check_compactable(self) -> None:
+        """Raise ConfigError if the topic's records forbid compaction. Only a handle with a cluster can read them."""
+
     def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
         """Change options of the topic. A value of `None` resets an option to its default.
 
@@ -154,10 +157,13 @@ class PartitionedTopic(TopicInfo[K, V]):
                 `config`. See `TopicConfig`.
 
         Raises:
-            ConfigError: An option is unknown or has an invalid value. Nothing was changed.
+            ConfigError: An option is unknown or has an invalid value, or compaction would lose rows because the
+                topic has resent dead letters. Nothing was changed.
         """
         check_topic_options(self.alter_config, options)
         changes = {**topic_overrides(config, resets=True), **topic_overrides(options, resets=True)}
+        if "compact" in (changes.get("cleanup.policy") or ""):
+            self._check_compactable()
         self._backend.alter_topic(self.name, changes)
         if "min.insync.replicas" in changes:
             check_min_isr(self._backend, self.name, changes)

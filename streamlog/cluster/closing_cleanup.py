@@ -13,44 +13,40 @@ Invariants:
     that its program passes are unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
 from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Tick
 from streamlog.cluster.dynamic_config import overrides_of, resource
-from streamlog.cluster.partition_cleaning import (
+from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
+from streamlog.errors import DiskFullError, ReplicaNotAvailableError, StoreFullError, StreamlogError
+from streamlog.storage import log
+from streamlog.storage.keys import ENVIRONMENT_LOG_ID
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.cleaning import LimitsOf
+lazy from streamlog.cluster.partition_cleaning import (
     ReadersUnknownError,
     compact_once,
     due_compaction,
     log_failure,
     try_to_retain,
 )
-from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
-from streamlog.errors import DiskFullError, ReplicaNotAvailableError, StoreFullError, StreamlogError
-from streamlog.storage import log
-from streamlog.storage.keys import ENVIRONMENT_LOG_ID
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.holds.cleaning import LimitsOf
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.runtime import Runtime
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.runtime import Runtime
 
 JOB_MS: Final = 300
 POLL_MS: Final = 1
 SCHEDULE_KIND: Final = 1 << 32
 """The checkpoint kind of the schedule, in log 0 of the metadata store. The stamps' kinds are lower."""
 
-JobName = Literal["retention", "compaction", "expiry"]
+type JobName = Literal["retention", "compaction", "expiry"]
 JOB_NAMES: Final[tuple[JobName, ...]] = ("retention", "compaction", "expiry")
 
 

@@ -7,16 +7,13 @@ The coordinator is looked up for each request, because it moves with the partiti
 Sources: Kafka FindCoordinator, TransactionManager (which errors are retried).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.requests.api import CoordinatorRequest, CreateTopic, InitProducerId, TransactionRequest
 from streamlog.broker.turns.pending import Pending
-from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.errors import (
     ClosedError,
     CoordinatorNotAvailableError,
@@ -27,11 +24,11 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     TransactionAbortableError,
 )
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.deliveries import Leaders
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.deliveries import Leaders
+lazy from streamlog.core.coordinator_partition import coordinator_partition
+lazy from streamlog.core.transaction.transaction import State
 
 TOPIC_CONFIG: Final = {"cleanup.policy": "compact", "retention.ms": "-1"}
 COORDINATOR_RETRY_MS: Final = 10
@@ -126,9 +123,7 @@ def call(cluster: BrokerCluster, request: CoordinatorRequest, timeout_ms: int | 
     kind, name = type(request), request.name
     broker = find_coordinator(cluster, kind, name)
     silence_ms = cluster.config_of(broker.id).broker_session_timeout_ms
-    pending = broker.enqueue(request)
-    if cluster.runtime.may_help():
-        cluster.peers.fetch_scheduler.fetch_until(broker.advance, lambda: pending.done)
+    pending = _post_helping(cluster, broker, request, 0)
     try:
         broker.wait(pending, silence_ms if timeout_ms is None else min(timeout_ms, silence_ms))
     except StreamlogTimeoutError as error:
@@ -136,6 +131,25 @@ def call(cluster: BrokerCluster, request: CoordinatorRequest, timeout_ms: int | 
             raise
         raise not_available(cluster, kind, name, error) from error
     return pending.result()
+
+
+def call_broker(
+    cluster: BrokerCluster, broker: Broker, request: object, timeout_ms: int, cost_bytes: int
+) -> Any:
+    """Send any request to a broker and return its reply, running the followers' fetches in the meantime."""
+    pending = _post_helping(cluster, broker, request, cost_bytes)
+    if not pending.done:
+        broker.wait(pending, timeout_ms)
+    return pending.result()
+
+
+def _post_helping(cluster: BrokerCluster, broker: Broker, request: object, cost_bytes: int) -> Pending:
+    pending = broker.enqueue(request, cost_bytes)
+    if cluster.is_replicated and cluster.runtime.may_help():
+        cluster.peers.fetch_scheduler.fetch_until(broker.advance, lambda: pending.done)
+    else:
+        broker.advance()
+    return pending
 
 
 def call_transaction(
@@ -151,6 +165,16 @@ def call_transaction(
     return retry_coordinator(
         cluster, partial(call, cluster, TransactionRequest(transactional_id, event)), timeout_ms
     )
+
+
+def has_open_transaction(cluster: BrokerCluster, transactional_id: str) -> bool:
+    """Return whether a transactional ID has a transaction that has not been decided."""
+    if COORDINATORS[TransactionRequest].topic not in cluster.topics:
+        return False
+    broker = find_coordinator(cluster, TransactionRequest, transactional_id)
+    hosted = broker.coordinators.transactions.find(transactional_id)
+    state = None if hosted is None else hosted.machine.state
+    return state is not None and state.state is State.ONGOING
 
 
 def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> tuple[int, int]:

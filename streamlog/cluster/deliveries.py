@@ -3,9 +3,7 @@
 Delivery --one Item per batch--> sent and retried --decide--> the last result completes the request
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -17,45 +15,42 @@ from streamlog.errors import (
     NotLeaderOrFollowerError,
     StreamlogError,
     StreamlogTimeoutError,
-    VersionConflictError,
 )
 from streamlog.errors.kept_errors import indefinite_copy
 from streamlog.errors.wording import plural
+lazy from streamlog.format.batch import Batch
+lazy from streamlog.runtime import Runtime
 
-if TYPE_CHECKING:
-    from typing import Protocol
 
-    from streamlog.format.batch import Batch
-    from streamlog.runtime import Runtime
+class Leader(Protocol):
+    """A broker, or a guest's link to the owner of its directory."""
 
-    class Leader(Protocol):
-        """A broker, or a guest's link to the owner of its directory."""
+    def admit(self) -> None: ...
 
-        def admit(self) -> None: ...
+    def put(self, pending: Pending) -> None: ...
 
-        def put(self, pending: Pending) -> None: ...
+    def advance(self) -> None: ...
 
-        def advance(self) -> None: ...
 
-    class Leaders(Protocol):
-        """A cluster, as the dispatcher sees it. `client.backend.WritableBackend` describes the properties."""
+class Leaders(Protocol):
+    """A cluster, as the dispatcher sees it. `client.backend.WritableBackend` describes the properties."""
 
-        closed: bool
-        runtime: Runtime
+    closed: bool
+    runtime: "Runtime"
 
-        @property
-        def has_replicas(self) -> bool: ...
+    @property
+    def has_replicas(self) -> bool: ...
 
-        @property
-        def timeout_hint(self) -> str: ...
+    @property
+    def timeout_hint(self) -> str: ...
 
-        def check_usable(self) -> None: ...
+    def check_usable(self) -> None: ...
 
-        def check_may_wait(self, pending: Pending) -> None: ...
+    def check_may_wait(self, pending: Pending) -> None: ...
 
-        def leader(self, topic: str, number: int) -> Leader: ...
+    def leader(self, topic: str, number: int) -> Leader: ...
 
-        def transaction_coordinator(self, transactional_id: str) -> Leader: ...
+    def transaction_coordinator(self, transactional_id: str) -> Leader: ...
 
 
 type Key = tuple[str, int]
@@ -96,7 +91,7 @@ class Item(msgspec.Struct, eq=False):
     delivery: Delivery
     index: int
     key: Key
-    batch: Batch
+    batch: "Batch"
     attempts: int = 0
     not_before_ms: int = 0
     sent_ms: int = 0
@@ -135,12 +130,9 @@ def decide(item: Item, produced: Produced) -> None:
 
 
 def in_doubt(produced: Produced) -> Produced:
-    """Mark the error of a retried batch as `indefinite`, because an earlier attempt may have written the batch.
-
-    A version conflict stays as it is. The leader looks for a duplicate first, so a conflict shows that there is none.
-    """
+    """Mark the error of a retried batch as `indefinite`, because an earlier attempt may have written the batch."""
     error = produced.error
-    if not isinstance(error, StreamlogError) or type(error) is VersionConflictError:
+    if not isinstance(error, StreamlogError):
         return produced
     return Produced(-1, -1, -1, indefinite_copy(error))
 

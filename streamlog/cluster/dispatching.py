@@ -27,11 +27,10 @@ backoff).
 Not implemented: several requests in flight per partition, which idempotence (KIP-98) could keep in order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+lazy from collections.abc import Iterable
 
 from streamlog.broker.requests.api import Produce, Produced
 from streamlog.broker.turns.turn import Pending
@@ -63,14 +62,10 @@ from streamlog.errors import (
 )
 from streamlog.errors.kept_errors import drop_frames
 from streamlog.runtime import Service, interrupts_lock_holder
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.broker.replication.fetch_scheduler import FetchScheduler
-    from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.cluster.deliveries import Leader, Leaders
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.replication.fetch_scheduler import FetchScheduler
+lazy from streamlog.broker.requests.producer_identity import ProducerIdentity
+lazy from streamlog.cluster.deliveries import Leader, Leaders
+lazy from streamlog.format.batch import Batch
 
 WINDOW_BATCHES: Final = 5
 """The most batches in one request for each producer and partition. A leader cannot deduplicate more."""
@@ -231,16 +226,6 @@ class Dispatcher:
                 self._resume_interrupted()
         if waiter is not None:
             waiter.set()  # another thread may be waiting for the same request
-
-    def fail_sent(self, error: StreamlogError) -> None:
-        """Fail the batches that wait for a leader's response. They may have been written."""
-        with self._lock:
-            sent = self._sent()
-        for item, request in sent:
-            self._take_results(request, [item], [in_doubt(Produced(-1, -1, -1, error))])
-
-    def _sent(self) -> list[tuple[Item, Pending]]:
-        return [(item, item.request) for queue in self.queues.values() for item in queue if item.request]
 
     def close(self) -> None:
         """Stop the dispatcher and fail all undelivered batches."""

@@ -10,23 +10,19 @@ metadata log, so they still apply after reopening. So is the latest value that w
 Sources: KIP-226, Kafka DynamicBrokerConfig, DynamicConfigManager.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.controller.metadata import AppendMetadata
-from streamlog.broker.partitions.maintenance import ApplyConfig
 from streamlog.broker.requests.api import AlterBrokerConfig
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, wait_until_processed
 from streamlog.config.cluster_config import TOPIC_DEFAULTS, ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import CLUSTER_DEFAULT, OPEN_OPTIONS, ConfigChanged
 from streamlog.errors import ConfigError, DiskFullError, StoreFullError, StreamlogError
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.broker.partitions.maintenance import ApplyConfig
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 CONTROLLER_OPTIONS: Final = frozenset(
     {

@@ -3,10 +3,8 @@
 Requests that need a decision from the coordinator go through `coordinator_client` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.cluster.coordinator_client import find_coordinator, not_available
@@ -18,16 +16,13 @@ from streamlog.errors import (
     NetworkError,
     StreamlogError,
 )
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
+lazy from streamlog.broker.coordinators.hosted_group import HostedGroup
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.record import OffsetAndMetadata, TopicPartition
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
-    from streamlog.broker.coordinators.hosted_group import HostedGroup
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.record import OffsetAndMetadata, TopicPartition
-
-T = TypeVar("T")
 ACCEPTANCE_MS_MAX: Final = 100
 """The longest wait for a request to be accepted. A `poll(0)` must not block on a slow or isolated broker."""
 POLL_MS: Final = 1
@@ -46,7 +41,7 @@ class GroupCoordinatorClient:
         """Return the group's coordinator. Raises CoordinatorNotAvailableError, which is retriable."""
         return find_coordinator(self._cluster, GroupRequest, group_id)
 
-    def _ask(self, group_id: str, question: Callable[[GroupCoordinator], T]) -> T:
+    def _ask[T](self, group_id: str, question: Callable[[GroupCoordinator], T]) -> T:
         """Run a lookup on the group's coordinator, which may stop while it is loading the group."""
         coordinator = self.broker(group_id).coordinators.groups
         try:

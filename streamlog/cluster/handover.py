@@ -5,19 +5,15 @@ below `min.insync.replicas`, it cannot find out which of its records are committ
 It may fail, because a leader that has missed it reports no end offset instead of a wrong one.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.partitions.partition import load_epochs, load_state
 from streamlog.broker.requests.replica_requests import RaiseHighWatermarks, Reconcile
 from streamlog.core.replica.leader_epochs import EpochEnd
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.peers import Key, Peers
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.peers import Key, Peers
 
 ROLES_WAIT_MS: Final = 5_000
 

@@ -23,27 +23,17 @@ log, such as a coordinator's groups.
 Sources: Kafka LogManager.cleanupLogs, LogCleanerManager.grabFilthiestCompactedLog.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import msgspec
 
 from streamlog.broker.broker import Broker
 from streamlog.broker.partitions.checkpointing import try_to_save
 from streamlog.broker.partitions.partition import Partition
-from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, FailUnreplicated, Pending, Tick
 from streamlog.broker.turns.retries import RETRY_MS, is_transient
-from streamlog.cluster.partition_cleaning import (
-    ReadersUnknownError,
-    compact_once,
-    due_compaction,
-    log_failure,
-    producer_tails,
-    try_to_retain,
-)
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import (
     PolicyViolationError,
@@ -53,16 +43,20 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime
-from streamlog.storage.cleaner_report import CleanerReport
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.holds.cleaning import Limits, LimitsOf, RunLimits, TableHolds
-    from streamlog.storage.env import Environment
-    from streamlog.storage.statistics import OldReader
-
-
-ResultT = TypeVar("ResultT")
+lazy from streamlog.cluster.closing_cleanup import ClosingCleanup
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.cleaning import Limits, LimitsOf, RunLimits, TableHolds
+lazy from streamlog.cluster.partition_cleaning import (
+    ReadersUnknownError,
+    compact_once,
+    due_compaction,
+    log_failure,
+    producer_tails,
+    try_to_retain,
+)
+lazy from streamlog.storage.cleaner_report import CleanerReport
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.statistics import OldReader
 
 FIRST_RUN_AFTER_MS: Final = 30_000
 """The maximum delay of the first run, so that it does not slow startup (log.initial.task.delay.ms)."""
@@ -83,8 +77,6 @@ class Housekeeping:
     """The log cleaner of one cluster. `run_now()` does all due work in the caller's thread."""
 
     def __init__(self, cluster: BrokerCluster) -> None:
-        from streamlog.cluster.closing_cleanup import ClosingCleanup  # only an owner needs it
-
         self._cluster = cluster
         self._service = Service(cluster.runtime, "streamlog-cleaner", self._step)
         # A simulation would spend its virtual days on the checks.
@@ -132,8 +124,6 @@ class Housekeeping:
     def holds(self) -> TableHolds:
         """The holds on tables. They are loaded on first use, which most short programs never reach."""
         if self._holds is None:
-            from streamlog.cluster.holds.cleaning import TableHolds
-
             holds = TableHolds(self._cluster)
             with self._lock:
                 self._holds = self._holds or holds
@@ -149,8 +139,6 @@ class Housekeeping:
             nonlocal run
             if FLOW_TOPIC not in self._cluster.topics:  # no topic is described
                 return None
-            from streamlog.cluster.holds.cleaning import RunLimits
-
             run = run or RunLimits(
                 self.holds, is_short=is_short, is_vacuum=is_vacuum, is_thorough=is_thorough
             )
@@ -244,7 +232,7 @@ class Housekeeping:
         """Wake the cleaner, for example because a checkpoint is due. May be called inside a turn."""
         self._service.wake()
 
-    def _exclusively(self, action: Callable[[], ResultT]) -> ResultT:
+    def _exclusively[ResultT](self, action: Callable[[], ResultT]) -> ResultT:
         """Run `action` in one thread at a time.
 
         This uses a flag instead of a lock, because no thread may wait while it holds a lock.
@@ -283,7 +271,8 @@ class Housekeeping:
                     environment.suspend_writes(self._refuse_write if is_stale else None)
         if is_stale and self._cluster.has_replicas:  # followers cannot copy what a leader has just appended
             directory = self._cluster.directory
-            self._cluster.peers.dispatcher.fail_sent(directory.stale_error(directory.location))
+            for broker in self._cluster.brokers:
+                broker.offer(FailUnreplicated(directory.stale_error(directory.location)))
 
     def _refuse_write(self, *_: object) -> NoReturn:
         raise self._cluster.directory.stale_error(self._cluster.directory.location)

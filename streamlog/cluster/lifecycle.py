@@ -14,11 +14,9 @@ If one of these operations is interrupted (Ctrl-C), the next operation on the sa
 Source: Kafka's controlled shutdown, broker registration (KIP-631).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.controller.controller import BrokerLost, RegisterBroker, RenewLease, ShutDownBroker
 from streamlog.broker.controller.metadata import AppendMetadata
@@ -34,11 +32,14 @@ from streamlog.core.cluster import broker_states
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.cluster.reassignment import upgrade_flow_topic
 from streamlog.errors import IllegalStateError, NotControllerError, StorageError, StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.peers import Peers
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import load_epochs, load_state, save_epochs
+lazy from streamlog.broker.partitions.producer_states import cut as cut_producers
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.peers import Peers
+lazy from streamlog.core.replica.replica import truncated
+lazy from streamlog.storage import log
+lazy from streamlog.storage.keys import CheckpointKind, checkpoint_key
 
 CONTROL_WAIT_MS: Final = 30_000
 CATCH_UP_WAIT_MS: Final = 5_000
@@ -56,10 +57,9 @@ _PAST_TENSE: Final = {
 def open_peers(cluster: BrokerCluster, peers: Peers) -> None:
     """Connect the brokers of a cluster before any of them serves. Safe to repeat after an interrupt."""
     metadata = cluster.metadata
-    now_ms = cluster.runtime.clock.monotonic_ms()
     controller = metadata.controller
     for broker_id in metadata.image.brokers:
-        controller.leases.renew(broker_id, now_ms)
+        controller.leases.renew(broker_id, controller.lease_time_ms())
     if upgrade := upgrade_flow_topic(metadata.image, controller.rules):
         metadata.call(AppendMetadata(upgrade, metadata.image.controller_epoch), CONTROL_WAIT_MS)
         for broker in cluster.brokers:
@@ -354,12 +354,6 @@ def _catch_up(cluster: BrokerCluster, broker: Broker) -> None:
 
 def _cut_tails(cluster: BrokerCluster, broker: Broker, tails: dict[int, int]) -> None:
     """Simulate a power loss by truncating each log to its end offset at the last sync."""
-    from streamlog.broker.partitions.partition import load_epochs, load_state, save_epochs
-    from streamlog.broker.partitions.producer_states import cut as cut_producers
-    from streamlog.core.replica.replica import truncated
-    from streamlog.storage import log
-    from streamlog.storage.keys import CheckpointKind, checkpoint_key
-
     keys = {
         image.log_id: (topic.name, number) for topic, number, image in cluster.metadata.image.partitions()
     }

@@ -4,17 +4,14 @@ They are not options, on which all processes of a shared directory would have to
 environment, so that they also apply if a process that the test has started creates or owns the cluster.
 """
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.config.tool_defaults import REPLICAS_MAX
+lazy from streamlog.core.cluster.cluster_image import ClusterImage
 
 VARIABLE: Final = "STREAMLOG_TEST_BROKERS"
 """Its value is the number of brokers, a colon, and the real path of the directory."""
-REPLICAS: Final = 3
 
 _own_factors: Final[set[str]] = set()
 
@@ -45,5 +42,5 @@ def derived_replicas_max(location: str, image: ClusterImage) -> int | None:
 def default_factor(location: str, configured: int) -> int:
     """Return the replication factor for new topics, if there are enough brokers."""
     if configured == 1 and marked_brokers(location) and os.path.realpath(location) not in _own_factors:
-        return REPLICAS
+        return REPLICAS_MAX
     return configured

@@ -13,8 +13,6 @@ Invariants:
 Not implemented: delays on the way back from the controller. Metadata changes reach brokers immediately.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -19,29 +19,28 @@ Not implemented: the breakdown of request times, except for the time that a Prod
 Within one process the other phases are not separate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.metrics.counters import GROUPS, GroupCounters, RequestTimes
 from streamlog.cluster.metrics_transactions import read_transactions
 from streamlog.core.cluster.cluster_image import (
     CONSUMER_OFFSETS_TOPIC,
+    ClusterImage,
     PartitionImage,
     TopicImage,
+    is_own_topic,
 )
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.runtime import platform
 from streamlog.storage import log
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.hosted_group import HostedGroup
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.metrics import MetricsRegistry
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.coordinators.hosted_group import HostedGroup
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.group.lag import partition_lag, partitions_read
+lazy from streamlog.metrics import MetricsRegistry
 
 TOPIC: Final = "kafka.server:type=BrokerTopicMetrics,name="
 REPLICA_MANAGER: Final = "kafka.server:type=ReplicaManager,name="
@@ -78,7 +77,7 @@ def read_partitions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
     image = cluster.metadata.image
     counts = {broker_id: dict.fromkeys(COUNTED, 0) for broker_id in sorted(image.brokers)}
     with _snapshots(cluster) as snapshots:
-        for topic in list(cluster.topics.values()):
+        for topic in _counted_topics(image):
             config = cluster.config
             isr_min = int(topic.overrides(config).get("min.insync.replicas", config.min_insync_replicas))
             for number, partition in enumerate(topic.partitions):
@@ -96,6 +95,10 @@ def read_partitions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
         if len(counts) > 1:
             for broker_id, of_one in counts.items():
                 yield f"{REPLICA_MANAGER}{name},broker={broker_id}", {"Value": of_one[name]}
+
+
+def _counted_topics(image: ClusterImage) -> list[TopicImage]:
+    return [topic for topic in list(image.topics.values()) if not is_own_topic(topic.name)]
 
 
 @contextmanager
@@ -179,7 +182,8 @@ def _log_facts(
 
 def read_controller(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
     image = cluster.metadata.image
-    partitions = [partition for topic in list(image.topics.values()) for partition in topic.partitions]
+    topics = _counted_topics(image)
+    partitions = [partition for topic in topics for partition in topic.partitions]
     active = not cluster.closed and any(
         broker.id == image.controller_id and not broker.paused for broker in cluster.brokers
     )
@@ -188,7 +192,7 @@ def read_controller(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
         ("ActiveControllerCount", int(active)),
         ("ActiveBrokerCount", len(image.brokers) - fenced),
         ("FencedBrokerCount", fenced),
-        ("GlobalTopicCount", len(image.topics)),
+        ("GlobalTopicCount", len(topics)),
         ("GlobalPartitionCount", len(partitions)),
         ("OfflinePartitionsCount", sum([partition.leader < 0 for partition in partitions])),
         (
@@ -229,8 +233,6 @@ def read_groups(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
 
 def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Reading]:
     """Yield the lag of each group, running or not, in every partition of its topics that has a running broker."""
-    from streamlog.core.group.lag import partition_lag, partitions_read
-
     topics = dict(cluster.topics)
     stopped_marks = cluster.peers.stopped_marks if cluster.is_replicated else {}
     with _snapshots(cluster) as snapshots:

@@ -11,21 +11,17 @@ ControllerMetadataMetrics, BrokerRegistrationState (KIP-1131). `IsrChangeTimeMs`
 Not implemented: Raft election latency (there is no quorum).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.metrics.counters import BrokerCounts, ControllerCounts, FetcherCounts
 from streamlog.core.cluster.cluster_image import (
     BrokerImage,
 )
 from streamlog.metrics import Histogram, Meter, Reading
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.runtime.clock import Clock
 
 REPLICA_MANAGER: Final = "kafka.server:type=ReplicaManager,name="
 TOPIC: Final = "kafka.server:type=BrokerTopicMetrics,name="

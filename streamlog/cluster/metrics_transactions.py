@@ -8,18 +8,15 @@ TransactionMarkerChannelManager. `transactional-id-count` and `PendingMarkersCou
 Not implemented: LogAppendRetryQueueSize (completion happens in a turn, so there is no queue), load times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests.api import TransactionRequest
 from streamlog.metrics import Reading
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.transaction.transaction import STATE_NAMES
 
 REPLICA_MANAGER: Final = "kafka.server:type=ReplicaManager,name="
 TRANSACTIONS: Final = "kafka.server:type=transaction-coordinator-metrics"
@@ -29,8 +26,6 @@ LATE_MS: Final = 5 * 60_000
 
 
 def read_transactions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
-    from streamlog.core.transaction.transaction import STATE_NAMES
-
     wall_ms = cluster.runtime.clock.wall_ms()
     brokers = sorted(cluster.metadata.image.brokers)
     producer_ids, late = dict.fromkeys(brokers, 0), dict.fromkeys(brokers, 0)

@@ -3,10 +3,9 @@
 `housekeeping` and `closing_cleanup` decide when these run.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, cast
 
 from streamlog.broker.partitions.key_indexes import RebuildKeyIndex
 from streamlog.broker.partitions.maintenance import (
@@ -19,17 +18,28 @@ from streamlog.broker.partitions.partition import Partition, is_untrimmed
 from streamlog.broker.partitions.reading import aborted_of
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.errors import ClosedError, CorruptStoreError, DiskFullError, StoreFullError, StreamlogError
-from streamlog.pitfalls.clock_skew import check_expiry
 from streamlog.runtime import WARNING, Logger
 from streamlog.storage.key_entries import INDEXED_SLICE_BYTES, LOOKUP_INDEX
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.holds.cleaning import Limits, LimitsOf
-    from streamlog.config import TopicConfig
-    from streamlog.storage.cleaner import CleanerCheckpoint, CompactionWork, ProducerTail
-    from streamlog.storage.log import Reader
-    from streamlog.storage.retention import Outline
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.real_time import dated_by_arrival
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.cleaning import Limits, LimitsOf
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.storage import cleaner, retention
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.cleaner import (
+    RECHECK_MS,
+    CleanerCheckpoint,
+    Compaction,
+    CompactionWork,
+    ProducerTail,
+    load_cleaner_checkpoint,
+    unheld_end_offset,
+)
+lazy from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.storage.log import Reader
+lazy from streamlog.storage.retention import Outline
 
 OUTLINES_PER_CHECK: Final = 1024
 
@@ -38,9 +48,9 @@ class ReadersUnknownError(Exception):
     """A replica may belong to a table whose readers are unknown right now. A later run compacts it."""
 
 
-def has_expiring_rows(config: TopicConfig) -> bool:
-    """Return whether a topic is compacted, and its records also expire by age."""
-    return config.compacts and config.deletes and config.retention_ms >= 0
+def has_expiring_rows(topic: TopicImage, config: TopicConfig) -> bool:
+    """Return whether a topic's rows expire if it is a table. Without compaction, it needs a retention of its own."""
+    return config.deletes and config.retention_ms >= 0 and (config.compacts or "retention.ms" in topic.config)
 
 
 def try_to_retain(
@@ -56,12 +66,13 @@ def try_to_retain(
     config = partition.config
     if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
         return False
-    limits = limits_of(partition) if retention_ms >= 0 and has_expiring_rows(config) else None
+    topic = broker.topics.get(partition.topic)
+    limits = (
+        limits_of(partition) if topic and retention_ms >= 0 and has_expiring_rows(topic, config) else None
+    )
     expired = limits and limits.expired
     if not partition.serves:
         return False  # a follower gets its log start offset from the leader
-    from streamlog.storage import retention
-
     view, snapshot = broker.reader.open(partition)
     with snapshot:
         if partition in broker.deletions.trimming or partition.view is not view:
@@ -69,8 +80,10 @@ def try_to_retain(
         if is_untrimmed(snapshot, partition.log_id, view.log_start_offset):
             broker.post(TrimHead(partition))
             return None
+        outlines = retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset)
+        log = partition.topic_id, partition.number
         start = retention.plan_retention(
-            _until(must_pause, retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset)),
+            _until(must_pause, dated_by_arrival(broker.clock, log, view.log_start_offset, outlines)),
             now_ms=expired.now_ms if expired else broker.clock.wall_ms(),
             retention_ms=retention_ms,
             retention_bytes=config.retention_bytes,
@@ -81,8 +94,6 @@ def try_to_retain(
         )
     if start <= view.log_start_offset:
         return False
-    deleted = range(view.log_start_offset, start)
-    check_expiry(broker.clock, partition.topic, partition.topic_id, partition.number, deleted, retention_ms)
     broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
     return True
 
@@ -116,8 +127,6 @@ def due_compaction(
     log_id = partition.log_id
     if view is None:
         return None
-    from streamlog.storage import cleaner
-
     now_ms = cluster.runtime.clock.wall_ms()
     stable_offset = min(view.last_stable_offset, limits.end_offset) if limits else view.last_stable_offset
     with partition.home.environment.snapshot() as snapshot:
@@ -154,8 +163,7 @@ def due_compaction(
                 next_delete_horizon_ms=due_ms,
             ):
                 return None
-        scan_end = max(end_offset, held_end)
-        aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, scan_end)
+        aborted = _aborted_before(partition, snapshot, max(end_offset, view.last_stable_offset))
     return cleaner.CompactionWork(
         view.log_start_offset,
         first_dirty,
@@ -171,12 +179,11 @@ def due_compaction(
         keeps_tombstone=limits.keeps_tombstone if limits else None,
         identities=limits.identities if limits else None,
         held_end_offset=held_end,
+        stable_offset=view.last_stable_offset,
     )
 
 
 def _checkpoint(snapshot: Reader, log_id: int) -> CleanerCheckpoint | None:
-    from streamlog.storage.cleaner import load_cleaner_checkpoint
-
     try:
         return load_cleaner_checkpoint(snapshot, log_id)
     except CorruptStoreError:
@@ -194,8 +201,6 @@ def _unheld_end(
     snapshot: Reader, log_id: int, limits: Limits | None, first_dirty: int, end_offset: int
 ) -> int:
     """Return the end of the part of a dirty range in which no reader holds the versions."""
-    from streamlog.storage.cleaner import unheld_end_offset
-
     if limits is None or limits.versions_offset is None:
         return end_offset
     held_offset = max(first_dirty, limits.versions_offset)
@@ -206,8 +211,6 @@ def _tombstones_due_ms(
     checkpoint: CleanerCheckpoint | None, now_ms: int, rechecks_now: bool, held_end: int
 ) -> int:
     """Return when a pass must next examine a log's tombstones, or -1 if it has none."""
-    from streamlog.storage.cleaner import RECHECK_MS
-
     horizon_ms = -1 if checkpoint is None else checkpoint.next_delete_horizon_ms
     # It may be the time at which held tombstones are checked again.
     if 0 <= horizon_ms <= now_ms + RECHECK_MS:
@@ -245,8 +248,6 @@ def compact_once(
         must_stop: Returns whether to abandon the pass.
         must_pause: Returns whether to end the pass early and store its position.
     """
-    from streamlog.storage.cleaner import Compaction
-
     broker = partition.home
     change = 0
     compaction = Compaction(broker.environment, partition.log_id, work, broker.runtime.give_way)
@@ -261,13 +262,37 @@ def compact_once(
     return change, compaction.checkpoint
 
 
+def _aborted_before(partition: Partition, snapshot: Snapshot, offset: int) -> Sequence[AbortedTransaction]:
+    return [] if partition.producers is None else aborted_of(partition, snapshot, 0, offset)
+
+
+def store_estimated_removals(cluster: BrokerCluster) -> None:
+    """Upgrade the logs of format 5 or earlier, which did not record the tombstones that compaction removed.
+
+    If this fails or is killed, the remaining logs are estimated whenever they are read, until they are compacted.
+    """
+    for topic, number, image in list(cluster.metadata.image.partitions()):
+        for broker in cluster.brokers:
+            if broker.id in image.replicas:
+                with suppress(StreamlogError):
+                    _store_estimate(broker, topic.name, number, image.log_id)
+
+
+def _store_estimate(broker: Broker, topic: str, number: int, log_id: int) -> None:
+    with broker.environment.snapshot() as snapshot:
+        checkpoint = _checkpoint(snapshot, log_id)
+    if (
+        checkpoint is not None
+    ):  # the log has been compacted, and saving its checkpoint stores the estimate too
+        partition = broker.partition(topic, number)
+        broker.call(SaveCleanerCheckpoint(partition, partition.truncations, checkpoint), INTERNAL_WAIT_MS)
+
+
 def producer_tails(partition: Partition) -> dict[int, ProducerTail]:
     """Return the position of each producer's last batch. Compaction keeps that batch even if it is empty."""
     table = partition.producers
     if table is None:
         return {}
-    from streamlog.storage.cleaner import ProducerTail
-
     return {
         producer_id: ProducerTail(state.last_offset if state.batches else None, state.producer_epoch)
         for producer_id, state in dict(table.states).items()

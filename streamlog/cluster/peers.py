@@ -23,10 +23,9 @@ Not implemented: a controller quorum. There is one metadata log, which is availa
 runs, so split-brain is impossible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+lazy from zlib import crc32
 
 from streamlog.broker.controller.controller import ExpireLeases, RebalanceLeaders, RenewLease, TakeControl
 from streamlog.broker.replication.copy_delay import CopyDelay
@@ -51,14 +50,13 @@ from streamlog.core.cluster.cluster_image import (
 )
 from streamlog.errors import NotControllerError, StreamlogError
 from streamlog.runtime import Service
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.turns.turn import Pending
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.lifecycle import open_peers
+lazy from streamlog.core.replica.leader_epochs import EpochEnd
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.turns.turn import Pending
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.replica.leader_epochs import EpochEnd
-
-Key = tuple[str, int]
+type Key = tuple[str, int]
 
 HEALTHY_DELAY_MS: Final = 500
 """A follower whose copies are delayed for this long is taken to be held back on purpose."""
@@ -150,8 +148,6 @@ class Peers:
     def open(self) -> None:
         """Connect the running brokers to each other. Later calls do nothing."""
         if not self._is_open:
-            from streamlog.cluster.lifecycle import open_peers
-
             self._is_open = True
             try:
                 open_peers(self._cluster, self)
@@ -237,6 +233,18 @@ class Peers:
         if other is None or other.paused or other.commit_delay_ms:
             return False
         return self.network.is_perfect or self.network.is_prompt(a, b)
+
+    def allows_shortcuts(self, leader_id: int, follower_ids: Iterable[int]) -> bool:
+        network = self.network
+        for broker_id in (leader_id, *follower_ids):
+            broker = self._running.get(broker_id)
+            if broker is None or broker.paused or broker.commit_delay_ms:
+                return False
+            if broker.replication is not None and not broker.replication.has_default_timing:
+                return False
+            if not (network.is_perfect or broker_id == leader_id or network.is_prompt(broker_id, leader_id)):
+                return False
+        return True
 
     def last_poll_ms(self, follower_id: int, leader_id: int, now_ms: int) -> int:
         follower = self._running.get(follower_id)
@@ -455,15 +463,22 @@ class Peers:
             config.broker_heartbeat_interval_ms, max(1, config.broker_session_timeout_ms // 3)
         )
 
-    def silent_brokers(self) -> set[int]:
-        """Return the running brokers that a fault keeps from renewing their leases."""
-        return {b.id for b in self.brokers() if b.paused or not self.can_reach_metadata(b.id)}
+    def skip_sessions(self, skipped_ms: int) -> None:
+        """Count the time that a test has skipped against the failed brokers, and run the failovers that are due."""
+        now_ms = self._clock.monotonic_ms()
+        self.unnoticed_crashes.report_due(now_ms)
+        healthy = [b for b in self.brokers() if not b.paused and self.can_reach_metadata(b.id)]
+        failed = self.image.brokers.keys() - {broker.id for broker in healthy}
+        for broker_id in failed:
+            self._cluster.metadata.controller.leases.shorten(broker_id, skipped_ms)
+        for broker in healthy if failed else ():
+            self.keep_lease(broker, now_ms)
 
     def keep_lease(self, broker: Broker, now_ms: int) -> None:
         metadata = self._cluster.metadata
         try:
             metadata.call(RenewLease(broker.id))
-            if metadata.controller.leases.may_take_control(broker.id, self.image.controller_id, now_ms):
+            if metadata.controller.may_take_control(broker.id):
                 metadata.call(TakeControl(broker.id))
             if self.image.controller_id == broker.id:
                 metadata.call(ExpireLeases(broker.id, self.image.controller_epoch))
@@ -492,6 +507,4 @@ def _spread(key: Key) -> int:
 
     CRC-32 is the hash because it is the same in every process.
     """
-    from zlib import crc32
-
     return 31 * crc32(key[0].encode()) + key[1]

@@ -4,11 +4,9 @@ Retention and compaction leave three things for later or for ever: batches that 
 of a compacted log, and the deleted part of the batch that contains the log start offset.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.partitions.key_indexes import RebuildKeyIndex, indexes_of
 from streamlog.broker.partitions.maintenance import SwapCompacted, TrimHead
@@ -18,10 +16,8 @@ from streamlog.errors import StreamlogTimeoutError
 from streamlog.storage import log
 from streamlog.storage.cleaner import CompactionPlan, Replacement
 from streamlog.storage.key_entries import LOOKUP_INDEX
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 STALLED_MS_MAX: Final = 60_000
 POLL_MS: Final = 2

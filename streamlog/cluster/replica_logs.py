@@ -4,11 +4,10 @@ Ordinary reads go to the leader. These functions also read the followers, so tha
 verify replication directly. Nothing here waits for a broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy from hashlib import sha256
 
 import msgspec
 
@@ -17,10 +16,8 @@ from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.storage import log
 from streamlog.storage.keys import BATCH_START
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.storage.env import Environment
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.storage.env import Environment
 
 
 class ReplicaLog(msgspec.Struct, frozen=True):
@@ -106,8 +103,6 @@ def checksums(cluster: BrokerCluster, topic: str, number: int) -> dict[int, str]
 
 
 def _checksum(environment: Environment, log_id: int) -> str:
-    from hashlib import sha256
-
     digest = sha256()
     with environment.snapshot() as snapshot:
         for last_offset, value in log.iterate_values(snapshot, log_id):

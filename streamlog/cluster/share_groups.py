@@ -1,9 +1,7 @@
 """Share groups as in-process clients and the listener reach them: requests, lookups and the bounds of logs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -18,13 +16,11 @@ from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.share.share_events import LogRange, StartTopics
 from streamlog.errors import StreamlogError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.sharing.guest import Guest
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.core.share.share_state import ShareSettings
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.sharing.guest import Guest
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.core.share.share_state import ShareSettings
 
 type Brokers = BrokerCluster | Guest
 REQUEST_MS: Final = 60_000

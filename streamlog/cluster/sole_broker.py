@@ -5,26 +5,19 @@ epochs. Once it has been stopped, it needs an election and a record of the new e
 when the directory is reopened, before the broker serves any request.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.controller.metadata import AppendMetadata
 from streamlog.broker.partitions.partition import load_epochs, load_state, save_epochs
 from streamlog.errors import CorruptRecordError, CorruptStoreError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.core.cluster.cluster_image import PartitionImage
-    from streamlog.core.replica.leader_epochs import EpochHistory
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.core.cluster import broker_states
+lazy from streamlog.core.cluster.cluster_image import PartitionImage
+lazy from streamlog.core.replica.leader_epochs import EpochHistory
 
 
 def resume_leading(broker: Broker) -> None:
     """Make the only broker the leader of every partition, in the epoch given by the metadata log."""
     metadata = broker.metadata
     if not metadata.image.brokers[broker.id].is_active:
-        from streamlog.core.cluster import broker_states
-
         epoch = metadata.image.controller_epoch
         metadata.call(
             AppendMetadata(broker_states.register(metadata.image, broker.id, broker.incarnation), epoch)

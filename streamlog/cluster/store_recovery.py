@@ -11,11 +11,9 @@ Invariants:
     store look stale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -30,11 +28,11 @@ from streamlog.storage.env import Environment
 from streamlog.storage.filesystem import DATA_FILE, remove_files
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
 from streamlog.storage.stamps import NO_VERSION, Stamp, encode_stamp, read_stamp, recorded_kind, write_stamp
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.cluster.broker_states import fence, replace_lost
+lazy from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.core.cluster.partition_changes import ElectionRules
 
 METADATA_WAIT_MS: Final = 30_000
 DELETED_PER_COMMIT_BYTES: Final = 4 * 1024 * 1024
@@ -96,9 +94,6 @@ def _recover(
     cluster: BrokerCluster, audit: Audit, image: ClusterImage, offset: int, stores: Mapping[int, Environment]
 ) -> None:
     """Make every partition recover from its good replicas. `image` is the metadata as of `offset`."""
-    from streamlog.core.cluster.broker_states import fence, replace_lost
-    from streamlog.core.cluster.partition_changes import ElectionRules
-
     rules = ElectionRules(min_isr=cluster.metadata.min_isr_for_elr)
     lost = audit.unrecoverable(image)
     _check_recoverable(cluster, audit, image, lost)

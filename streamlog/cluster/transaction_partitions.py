@@ -16,21 +16,16 @@ Invariants:
 Source: KIP-98, KIP-890 (in which the leader contacts the coordinator on the client's behalf).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import takewhile
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from streamlog.broker.requests.api import AddPartitions, TransactionRequest
-from streamlog.broker.requests.conditional_batches import CONDITIONAL
 from streamlog.broker.turns.pending import Pending
 from streamlog.cluster.deliveries import Item, Key
 from streamlog.errors import ClosedError, NetworkError, StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.cluster.deliveries import Leader, Leaders
+lazy from streamlog.cluster.deliveries import Leader, Leaders
 
 
 class TransactionalProducer(Protocol):
@@ -111,20 +106,13 @@ def sendable(key: Key, items: list[Item]) -> list[Item]:
 
 
 def other_producers_first(key: Key, queue: deque[Item], now_ms: int) -> deque[Item]:
-    """Reorder a queue so that other producers go first if its head is waiting for a coordinator.
-
-    The same applies to a conditional batch, which may be waiting for a transaction whose batches come after it.
-    """
-
-    def may_be_overtaken(item: Item) -> bool:
-        return item.batch.leader_epoch == CONDITIONAL or not_in_transaction(key, [item]) is not None
-
-    if not may_be_overtaken(queue[0]):
+    """Reorder a queue so that other producers go first if its head is waiting for a coordinator."""
+    if not_in_transaction(key, [queue[0]]) is None:
         return queue
     waiting = {
         item.delivery.produce.identity
         for item in queue
-        if item.not_before_ms > now_ms and may_be_overtaken(item)
+        if item.not_before_ms > now_ms and not_in_transaction(key, [item]) is not None
     }
     return deque(sorted(queue, key=lambda item: item.delivery.produce.identity in waiting))
 

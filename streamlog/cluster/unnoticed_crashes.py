@@ -4,19 +4,14 @@ Only a cluster with a listener uses this, because the timeouts of its Kafka clie
 Kafka. The leases alone would not do: brokers check them, and there may be none left to fence the crashed ones.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from streamlog.broker.controller.controller import BrokerLost
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.broker.turns.retries import RETRY_MS
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service
-
-if TYPE_CHECKING:
-    from streamlog.broker.controller.metadata import MetadataLog
+lazy from streamlog.broker.controller.metadata import MetadataLog
 
 
 class UnnoticedCrashes:

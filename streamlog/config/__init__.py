@@ -14,10 +14,9 @@ The options follow Kafka's ProducerConfig, ConsumerConfig, TopicConfig and Serve
 implemented.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, ClassVar, Self
+lazy import re
 
 import msgspec
 
@@ -36,6 +35,7 @@ from streamlog.config.option_rules import (
 from streamlog.config.options import Option, Role
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
+lazy from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 
 __all__ = ["ClusterConfig", "ConsumerConfig", "Option", "ProducerConfig", "TopicConfig", "describe"]
 
@@ -419,8 +419,6 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
         """The duration of `auto_offset_reset="by_duration:..."` in milliseconds, or else `None`."""
         if not self.auto_offset_reset.startswith("by_duration:"):
             return None
-        import re
-
         total_ms = 0.0
         for number, unit in re.findall(r"(\d+(?:\.\d+)?)([DHMS])", self.auto_offset_reset.partition(":")[2]):
             total_ms += float(number) * {"D": 86_400_000, "H": 3_600_000, "M": 60_000, "S": 1_000}[unit]
@@ -458,8 +456,6 @@ def describe(role: str) -> list[Option]:
             print(option.name, option.default, option.doc)
         ```
     """
-    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-
     kinds = ClusterConfig, TopicConfig, ProducerConfig, ConsumerConfig, ShareGroupConfig, ShareConsumerConfig
     roles: dict[str, type[Role]] = {kind.ROLE: kind for kind in kinds}
     if role not in roles:

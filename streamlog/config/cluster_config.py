@@ -14,8 +14,6 @@ Listeners and client quotas are configured with `cluster.listen` and `cluster.al
 `listeners`, `quota.*` and the other names in `WITHOUT_EFFECT` are accepted and ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Annotated, ClassVar, Self
 

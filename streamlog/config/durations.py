@@ -1,13 +1,14 @@
 """Parse and format durations (`"10s"`, `timedelta(minutes=1)`, or milliseconds in a `*_ms` option) and times."""
 
-from __future__ import annotations
-
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from typing import Any, Final
+lazy from email.utils import parsedate_to_datetime
 
+from streamlog.dates import datetime
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import invalid_argument
+lazy from streamlog.values.times import epoch_ms
 
 Seconds = float | str | timedelta
 """A duration whose numbers are seconds."""
@@ -77,15 +78,11 @@ def timestamp_ms(given: object) -> object:
     """Convert an aware `datetime` to milliseconds since the epoch. Return any other value unchanged."""
     if not isinstance(given, datetime) or given.utcoffset() is None:
         return given
-    from streamlog.values.times import epoch_ms
-
     return epoch_ms(given)
 
 
 def http_date_ms(text: str) -> int | None:
     """Convert an HTTP date to milliseconds since the epoch, or return `None` if it is invalid."""
-    from email.utils import parsedate_to_datetime
-
     try:
         parsed = parsedate_to_datetime(text)
     except ValueError, OverflowError:

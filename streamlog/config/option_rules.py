@@ -7,9 +7,9 @@ ConfigError that names the option.
 Source: Kafka's ConfigDef.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
+lazy import importlib.util
+lazy import re
 
 import msgspec
 
@@ -166,23 +166,17 @@ class Choice(Rule, frozen=True):
         word = value.strip()
         if word in self.words:
             return word
-        if self.pattern:
-            import re
-
-            if re.fullmatch(self.pattern, word):
-                return word
+        if self.pattern and re.fullmatch(self.pattern, word):
+            return word
         lowercase = word.lower()
         raise Refused(self.suggestions.get(lowercase) or closest(lowercase, self.words))
 
     def check_here(self, value: object) -> None:
         package = self.needs.get(value) if isinstance(value, str) else None
-        if package is not None:
-            import importlib.util
-
-            if importlib.util.find_spec(package) is None:
-                raise Refused(
-                    remark=f"{value} requires {package} from the 'kafka' extra: pip install 'streamlog-embedded[kafka]'"
-                )
+        if package is not None and importlib.util.find_spec(package) is None:
+            raise Refused(
+                remark=f"{value} requires {package} from the 'kafka' extra: pip install 'streamlog-embedded[kafka]'"
+            )
 
 
 class Words(Rule, frozen=True):

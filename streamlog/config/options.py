@@ -17,11 +17,9 @@ messages and the documentation are all derived from that line.
 Source: Kafka's ConfigDef.
 """
 
-from __future__ import annotations
-
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, ClassVar, Self, get_args
+lazy import logging
 
 import msgspec
 
@@ -209,8 +207,6 @@ class Role(msgspec.Struct, frozen=True):
                     parsed *= factor
                 values[option.name] = parsed
         if ignored:
-            import logging
-
             logging.getLogger("streamlog").debug(
                 "%s options accepted without effect: %s", cls.ROLE, ", ".join(sorted(ignored))
             )
@@ -368,9 +364,8 @@ class OptionTable(Mapping[str, Option]):
     def __getitem__(self, name: str) -> Option:
         option = self._read.get(name)
         if option is None:
-            # Annotations are strings (PEP 563), so evaluate them in the module that declares them.
-            owner = next(kind for kind in self._role.__mro__ if name in vars(kind).get("__annotations__", ()))
-            annotation = eval(owner.__annotations__[name], vars(sys.modules[owner.__module__]))
+            owner = next(kind for kind in self._role.__mro__ if name in getattr(kind, "__annotations__", ()))
+            annotation = owner.__annotations__[name]
             kind, rule, doc = get_args(annotation)
             option = self._read[name] = Option(
                 name=name,

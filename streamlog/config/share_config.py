@@ -1,7 +1,5 @@
 """The options of share groups and their consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Self
 

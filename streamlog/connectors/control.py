@@ -1,10 +1,8 @@
 """The implementation of `cluster.connectors`, which combines the workers' reports with the stored offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -25,9 +23,7 @@ from streamlog.connectors.running.requests import ask_workers
 from streamlog.connectors.running.source_part import PREFIX
 from streamlog.connectors.running.standby import runner_lock
 from streamlog.errors import ConfigError, IllegalStateError, UnsupportedOperationError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 STATUS_MS_MAX: Final = 10_000
 

@@ -15,17 +15,14 @@ Invariants:
 Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
-import warnings
 import weakref
 from collections import deque
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from datetime import UTC
+from typing import Any, Final
 
 import msgspec
 
@@ -41,12 +38,11 @@ from streamlog.client.services.internals import (
     runtime_of,
 )
 from streamlog.connectors.running.connector import TOPICS_READ
+from streamlog.dates import datetime
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import Service
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 FLUSH_MS_MAX: Final = 10_000
 """Maximum time to wait at exit for a send in progress."""
@@ -57,7 +53,7 @@ STANDARD_ATTRIBUTES: Final = frozenset(logging.makeLogRecord({}).__dict__) | {
 }
 """The standard `LogRecord` attributes. Any other attribute was passed in `extra`."""
 
-Waiting = tuple[bytes, int]
+type Waiting = tuple[bytes, int]
 """A queued value and its timestamp in milliseconds."""
 
 
@@ -91,7 +87,7 @@ class LogHandler(logging.Handler):
         self._topic = topic
         self._buffer_memory = buffer_memory
         self._cluster, self._reconnects = weakref.ref(cluster), is_shared(cluster) or is_remote(cluster)
-        self._is_closed = self._may_warn = False
+        self._is_closed = False
         self._explained_in = 0
         """The forked process that has explained why it writes to stderr."""
         self._producer = internal_producer(cluster)
@@ -144,21 +140,13 @@ class LogHandler(logging.Handler):
             return
         if self._is_closed or self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory:
             self._discarded += 1
-            if self._may_warn and not sys.is_finalizing():
-                self._may_warn = False
-                warnings.warn(
-                    f"the LogHandler for {self._topic!r} is closed and drops all records. logging.config.dictConfig "
-                    "closes existing handlers, so add it after calls such as django.setup()",
-                    RuntimeWarning,
-                    stacklevel=1,
-                )
             return
         self._added_bytes += len(value)
         self._waiting.append((value, int(record.created * 1000)))
         try:
             self._service.wake()
         except RuntimeError:
-            pass  # threads cannot start during interpreter shutdown; `close` sends the record
+            pass  # threads cannot start during interpreter shutdown; `_close` sends the record
 
     def _write_to_stderr(self, record: logging.LogRecord, value: bytes) -> None:
         """Write a record of a forked process that cannot use its parent's directory."""
@@ -261,11 +249,14 @@ class LogHandler(logging.Handler):
                 self._sending.release()
 
     def close(self) -> None:
-        """Send the queued records and stop accepting new ones."""
-        self._may_warn |= not self._is_closed
-        self._close()
+        """Send the queued records. The handler remains usable until its cluster is closed.
+
+        `logging.config.dictConfig` closes every handler, including those that stay attached to a logger.
+        """
+        self.flush()
 
     def _close(self) -> None:
+        """Send the queued records and stop accepting new ones."""
         self.acquire()  # wait for any `emit` call in progress
         was_closed, self._is_closed = self._is_closed, True
         self.release()

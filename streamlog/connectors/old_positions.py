@@ -4,8 +4,6 @@ A source upgrades its position in memory, and stores the result in the transacti
 killed before that, it repeats the step. Other readers, such as `cluster.connectors`, store nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Mapping
 from hashlib import blake2b

@@ -3,10 +3,8 @@
 Invariant: the slot is dropped first, because only the position leads to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -23,9 +21,7 @@ from streamlog.connectors.running.positions import (
 )
 from streamlog.connectors.running.source_part import PREFIX
 from streamlog.errors import ConfigError, ConnectorError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def slots(cluster: Cluster) -> dict[str, str]:

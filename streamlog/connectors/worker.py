@@ -12,22 +12,18 @@ workers that run the same sink form a consumer group and share the partitions. T
 partitioned source. Any other source runs on one worker, and a newer worker fences the older one.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from inspect import isasyncgenfunction, iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
 
 import msgspec
 
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.groups.consumer_group import check_letters_unread
 from streamlog.client.handles import Handle, TopicList, listed, name_of
 from streamlog.client.services.flow_registry import publish
 from streamlog.client.services.internals import AsyncCluster, blocking_of, is_shared, runtime_of
-from streamlog.client.services.letters import make_topic
 from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_source import FileSource
@@ -38,18 +34,18 @@ from streamlog.connectors.running.destination import create_topic
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.requests import ask_workers, handle_requests
-from streamlog.connectors.running.resending import resend
-from streamlog.connectors.running.sink_connector import SinkConnector
 from streamlog.connectors.running.source import Source, as_source
 from streamlog.connectors.running.source_connector import SourceConnector
-from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.hooks.signals import ended_by_sigterm
-
-if TYPE_CHECKING:
-    from typing import Self
+lazy from streamlog.client.groups.consumer_group import check_letters_unread
+lazy from streamlog.client.services.letters import make_topic
+lazy from streamlog.connectors.running.log_columns import LogColumns
+lazy from streamlog.connectors.running.resending import resend
+lazy from streamlog.connectors.running.sink_connector import SinkConnector
+lazy from streamlog.connectors.running.source_tasks import SharedSourceConnector
 
 POLL_MS: Final = 50
 SETTLE_POLLS: Final = 100
@@ -197,8 +193,6 @@ class Worker:
         _make_dead_letters(self._cluster, checked, existing)
         start_batch = None
         if checked.parse_logs:
-            from streamlog.connectors.running.log_columns import LogColumns  # it compiles many patterns
-
             columns = LogColumns(self._cluster, sink, checked.transform)
             start_batch = columns.start_batch
             checked = msgspec.structs.replace(checked, transform=columns)
@@ -343,7 +337,7 @@ class Worker:
                 return True
             if self._is_ending and not any(connector.kind == "source" for connector in running):
                 for unfinished in running:
-                    unfinished.is_ending = True
+                    unfinished.ask_to_end()
             if until_ms is not None and clock.monotonic_ms() >= until_ms:
                 return False
             self._waiter.wait(POLL_MS)

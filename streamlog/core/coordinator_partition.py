@@ -3,8 +3,6 @@
 Source: Kafka GroupCoordinator.partitionFor, Utils.abs.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 

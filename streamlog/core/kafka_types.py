@@ -10,8 +10,6 @@ Not implemented: compact types, varints and tagged fields. `group_records` imple
 OffsetCommitValue v4 needs.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

@@ -39,27 +39,23 @@ as data).
 Not implemented: machines whose replies depend on other machines. The host parks such requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import Enum
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.errors import StreamlogError
 
-ChangeT = TypeVar("ChangeT")
-
 Key = bytes
-Value = bytes | None
-Reply = tuple[int, object | StreamlogError]
+type Value = bytes | None
+type Reply = tuple[int, object | StreamlogError]
 """A request's token and its response, which is a reply Struct or an error."""
 IMMEDIATE_TOKEN: Final = 0
 """The token used with machines that never park a request."""
 
 
-class Decision(msgspec.Struct, Generic[ChangeT]):
+class Decision[ChangeT](msgspec.Struct):
     """The effects of an event. The host appends, commits, applies and replies, in that order."""
 
     records: list[tuple[Key, Any]]

@@ -8,8 +8,6 @@
 4. A reader is stalled while it has unread records and none of its offsets in the table changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
@@ -23,7 +21,7 @@ REPLACED_BYTES_MAX: Final = 1 << 30
 REPLACED_RATIO_MAX: Final = 10
 """The limits on the replaced rows that a group holds: their size, and their size relative to the live rows."""
 
-Offsets = Mapping[str, Mapping[int, int]]
+type Offsets = Mapping[str, Mapping[int, int]]
 """The committed offsets of one group, by topic and partition."""
 
 

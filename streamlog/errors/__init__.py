@@ -40,11 +40,8 @@ Errors can be pickled with their message, details and notes. As usual in Python,
 detail that cannot be pickled is replaced by its `repr`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 # These two modules define most of the names in `__all__`.
 from streamlog.errors.protocol import *
@@ -56,9 +53,7 @@ from streamlog.errors.schemas import (
     SchemaRegistryUnavailableError,
 )
 from streamlog.errors.security import *
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
+lazy from streamlog.record import Record
 
 # Usage errors. ----------------------------------------------------------------------------------
 

@@ -7,8 +7,6 @@ the failed records, which reference the error. Storing the error without its tra
 cycle.
 """
 
-from __future__ import annotations
-
 from streamlog.errors import StreamlogError
 
 

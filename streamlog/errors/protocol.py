@@ -13,12 +13,9 @@ Not implemented: the codes for delegation tokens, telemetry and Raft voters. `er
 UnknownServerError.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+lazy import pickle as _pickle  # `import *` would resolve a public name
+lazy from collections.abc import Sequence
 
 _BY_CODE: dict[int, type[StreamlogError]] = {}
 _RESERVED = frozenset({"args", "facts", "with_traceback", "add_note"})
@@ -108,12 +105,10 @@ def _rebuild(
 
 
 def _picklable(values: dict[str, object]) -> dict[str, object]:
-    import pickle
-
     safe: dict[str, object] = {}
     for name, value in values.items():
         try:
-            pickle.dumps(value)
+            _pickle.dumps(value)
         except Exception:  # a third-party __reduce__ may raise anything; the error must still be pickled
             safe[name] = repr(value)
         else:

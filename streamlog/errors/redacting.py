@@ -5,8 +5,6 @@ https://ann:geheim@host/a?token=abc ->  https://***@host/a?token=***
 webhook+https://host/services/T0/x  ->  webhook+https://host/***
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The errors of the schema registry. Import them from `streamlog.errors`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from streamlog.errors.protocol import StreamlogError
@@ -55,7 +53,7 @@ def is_fault_of_record(error: BaseException) -> bool:
 
 
 def is_mistake(error: BaseException) -> bool:
-    """Return whether an error was raised with `is_mistake=True`, because the program is wrong for any such record.
+    """Return whether an error was raised with `is_mistake=True`, because the program is wrong whatever the record is.
 
     It ends a run without a retry. The record is not committed, and a job does not use an attempt.
     """

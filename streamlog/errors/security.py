@@ -13,8 +13,6 @@ sent to Kafka clients by a listener.
 Source: Kafka's Errors.java.
 """
 
-from __future__ import annotations
-
 from streamlog.errors.protocol import StreamlogError
 
 

@@ -1,7 +1,5 @@
 """Format tracebacks for dead letters and logs, without the passwords that messages and source lines may contain."""
 
-from __future__ import annotations
-
 import traceback
 from functools import lru_cache
 from typing import Any, Final

@@ -1,8 +1,7 @@
 """Formatting helpers for messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
+lazy import difflib
 
 from streamlog.errors.protocol import ConfigError
 
@@ -32,8 +31,6 @@ def readable_lines(text: bytes | str, escape: Callable[[str], str] = _python_esc
 
 def closest(word: str, words: Iterable[str]) -> str | None:
     """Return the most similar of `words` as a spelling suggestion, or None if none is similar enough."""
-    import difflib
-
     near = difflib.get_close_matches(word, list(words), n=1, cutoff=0.6)
     return near[0] if near else None
 

@@ -11,23 +11,24 @@ Example:
     ```
 """
 
-from __future__ import annotations
-
 import io
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Buffer, Callable, Iterable, Iterator
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, BinaryIO, Final, TextIO, cast
+from typing import BinaryIO, Final, TextIO, cast
+lazy import re
+lazy from codecs import iterdecode
+
+lazy from zstandard import ZstdDecompressor
 
 from streamlog.errors import ConfigError, DamagedFileError
 from streamlog.runtime import platform
+lazy from streamlog.errors.redacting import without_passwords
+lazy from streamlog.files.binary_files import ENCODED, reject_encoded
 
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
-
-FilePath = str | os.PathLike[str]
-Report = Callable[[str, str], None]
+type FilePath = str | os.PathLike[str]
+type Report = Callable[[str, str], None]
 """A function that is called with a file's name and a description of the conversions applied to it."""
 
 COMPRESSIONS: Final = {
@@ -45,10 +46,6 @@ def local_path(path: FilePath, option: str, allowed: str = "a local path") -> st
 
     `pathlib` turns `s3://bucket` into `s3:/bucket`, so that counts as a URL too.
     """
-    import re
-
-    from streamlog.errors.redacting import without_passwords
-
     text = os.fsdecode(path)
     if "://" not in text and not re.match(r"[A-Za-z][A-Za-z0-9+.-]+:/", text):
         return text
@@ -94,8 +91,6 @@ def open_binary(path: FilePath, report: Report | None = None, *, encoding: str |
     # On Windows, this opener lets the writer of a log rotate it meanwhile.
     file = open(path, "rb", opener=platform.open_descriptor)  # noqa: SIM115
     if file.seekable():
-        from streamlog.files.binary_files import ENCODED
-
         head = file.read(16)
         file.seek(0)
         if not head or not (
@@ -136,8 +131,6 @@ def content_of(
     chunks: Iterable[bytes], name: str, report: Report | None = None, encoding: str | None = None
 ) -> Iterator[bytes]:
     """Decompress and convert the chunks of the file `name` as they arrive, as `open_binary` does."""
-    from streamlog.files.binary_files import reject_encoded
-
     conversions = []
     if compression := compression_of(name):
         conversions.append(f"{compression} decompressed")
@@ -175,8 +168,6 @@ def _decompressed(chunks: Iterator[bytes], compression: str, name: str) -> Itera
 
 def _zstd_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Decompress zstd data. `zstandard.open` would take a truncated frame for the end of the file."""
-    from zstandard import ZstdDecompressor
-
     frame = None
     for chunk in chunks:
         for start in range(0, len(chunk), _ZSTD_STEP_BYTES):
@@ -192,8 +183,6 @@ def _zstd_frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def _decoded(chunks: Iterable[bytes], encoding: str, name: str) -> Iterator[bytes]:
     """Convert text to UTF-8. A stray byte is passed on, unless the encoding has no single bytes."""
-    from codecs import iterdecode
-
     try:
         for text in iterdecode(chunks, encoding, "surrogateescape" if extends_ascii(encoding) else "strict"):
             yield text.encode(errors="surrogateescape")
@@ -218,7 +207,7 @@ class _Content(io.RawIOBase):
     def seekable(self) -> bool:
         return True
 
-    def readinto(self, buffer: WriteableBuffer) -> int:
+    def readinto(self, buffer: Buffer) -> int:
         if not self._chunk:
             self._chunk = memoryview(next(self._chunks, b""))
         target = memoryview(buffer)

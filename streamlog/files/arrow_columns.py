@@ -3,8 +3,6 @@
 A function returns None for input that is not regular. The caller then takes it to `typed_columns`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress

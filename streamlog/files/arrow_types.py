@@ -3,13 +3,11 @@
     Output                       Decimal                                  Time with a zone
     export of a class or schema  its digits, at least 38 for a class      UTC
     export of CSV rows           38 or 76 digits                          UTC
-    SQL result                   its declared digits, at most 38          naive, in UTC
+    SQL result                   its declared digits, at most 38          UTC
     Parquet sink                 38 digits                                UTC
 
 Each function takes the `pyarrow` module, because it is optional.
 """
-
-from __future__ import annotations
 
 from typing import Any, Final
 
@@ -24,6 +22,7 @@ _ANY_SCALE: Final = 38
 ARROW_TYPES: Final = {
     "boolean": "bool", "integer": "int64", "double": "double", "date": "date32", "time": "time64[us]",
     "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]", "binary": "binary",
+    "duration": "duration[us]",
 }  # fmt: skip
 """The name for each of the `column_types` without parameters. The Parquet sink stores these with its positions."""
 SQL_TYPES: Final = {

@@ -1,7 +1,5 @@
 """The form in which the CSV and JSON readers report input that gives no record."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Recognize files that are not text, so that their bytes do not become lines, CSV rows or JSON documents."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

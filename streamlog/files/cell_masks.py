@@ -6,8 +6,6 @@
 Cells with the same mask have the same type in every spelling.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable, Sequence
 from typing import Final

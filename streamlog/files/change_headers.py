@@ -1,7 +1,5 @@
 """Read the header `__op`, with which table imports and change data capture mark each record."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -6,8 +6,6 @@
 Each file's record headers give the state after that file (see `column_types`), so the topic is the only storage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple

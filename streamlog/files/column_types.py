@@ -31,7 +31,8 @@ An entry such as `"?price":"undecided"` marks how a column relates to the topic'
 | `text` | The column is text. A type in the same header is only for readers that need one |
 
 A source that has types of its own writes native JSON values: numbers, booleans, nulls, ISO 8601 times and base64.
-Its header has another name and no spellings. It adds the type `binary`, and a decimal's precision and scale:
+Its header has another name and no spellings. It adds `binary`, `duration`, `uuid` and a decimal's digits. A
+`timestamp` may have an offset, as in SQLite and in the results of queries, and is then a `datetime` in UTC:
 
     value                     {"id":7,"price":1234.50,"day":"2024-03-01","logo":"AAE="}
     streamlog.field-types     {"id":"integer","price":"decimal:10,2","day":"date","logo":"binary"}
@@ -44,24 +45,22 @@ Example:
     ```
 """
 
-from __future__ import annotations
-
 import re
-from base64 import b64decode
 from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from math import isfinite
 from typing import Any, Final
+lazy from base64 import b64decode
 
 import msgspec
 
-from streamlog.files.number_cells import parse_number
+from streamlog.dates import datetime
 from streamlog.record import Headers
-from streamlog.values.inference import INTEGERS
 from streamlog.values.numbers import EXACT, NON_FINITE
 from streamlog.values.times import parse_date, parse_time, parse_timestamp
+lazy from streamlog.files.number_cells import parse_number
+lazy from streamlog.values.inference import INTEGERS
 
 HEADER: Final = "streamlog.column-types"
 """The name of the record header for cells of text."""
@@ -76,6 +75,7 @@ _MARKS: Final = (UNDECIDED, DECIDES, INHERITED, MISFIT, TEXT)
 NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
+_TEXT_TYPES: Final = ("duration", "uuid")
 IEEE_DOUBLE: Final = "double:ieee"
 SCHEMA_TYPES: Final = {
     "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": IEEE_DOUBLE,
@@ -98,7 +98,7 @@ _SIZED_DECIMAL: Final = re.compile(r"decimal:([0-9]{1,3}),([0-9]{1,3})")
 DECIMAL_STRING: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 """A decimal as SQL writes it in JSON."""
 
-Converter = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 
 
 class ColumnTypes:
@@ -111,6 +111,8 @@ class ColumnTypes:
             never drops data: it returns None for a missing value, and any other cell that does not fit
             unchanged.
         is_native: Whether the values are native JSON, as opposed to cells of text. Only null is then missing.
+        text_types: The native columns that are a `duration` or a `uuid`. They are in `specs`, but not in `types`,
+            because most readers keep their strings.
         digits: The precision and scale of each decimal column that declares them.
         marks: The mark of each column that has one.
         undecided: The columns that are marked as undecided.
@@ -126,6 +128,8 @@ class ColumnTypes:
         self.marks = marks or {}
         self.undecided = [name for name, mark in self.marks.items() if mark.startswith(UNDECIDED)]
         self.specs: dict[str, str] = known
+        self.text_types = {name: spec for name, spec in known.items() if spec in _TEXT_TYPES}
+        known = {name: spec for name, spec in known.items() if name not in self.text_types}
         self.types: dict[str, str] = {name: spec.partition(":")[0] for name, spec in known.items()}
         self.converters: dict[str, Converter] = {name: create(spec) for name, spec in known.items()}
         self.digits: dict[str, tuple[int, int]] = {
@@ -229,7 +233,7 @@ def converter(spec: str) -> Converter:
 
 
 def _is_native_spec(spec: str) -> bool:
-    return spec in (*TYPES, "binary") or _SIZED_DECIMAL.fullmatch(spec) is not None
+    return spec in (*TYPES, *_TEXT_TYPES, "binary") or _SIZED_DECIMAL.fullmatch(spec) is not None
 
 
 def _native_converter(spec: str) -> Converter:
@@ -261,6 +265,7 @@ def _native_parsers(spec: str) -> dict[type, Converter]:
         "integer": {},
         "boolean": {int: {0: False, 1: True}.get},
         "double": {int: float, Decimal: float, str: {name: float(name) for name in NON_FINITE}.get},
+        "timestamp": {str: lambda cell: parse_timestamp(cell, "")},
         "binary": {str: lambda cell: b64decode(cell, validate=True)},
     }
     return parsers[spec] if spec in parsers else {str: _parser(spec)}

@@ -7,8 +7,6 @@ A runtime splits a long line into fragments. CRI marks all but the last with `P`
 The file source joins them into one line of the same form, and the log parser removes the wrapping.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple

@@ -7,8 +7,6 @@
 | is undecided | are read as in a new topic, and may decide the column |
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from itertools import filterfalse

@@ -8,8 +8,6 @@
 Sources: RFC 4180 (CSV); OWASP, CSV Injection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from types import NoneType

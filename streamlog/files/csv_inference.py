@@ -10,17 +10,15 @@ earlier files. If none of these applies, the file cannot be read, and the error 
 the option.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from datetime import datetime
 from itertools import filterfalse, islice
-from shlex import quote
 from typing import Final, NamedTuple
+lazy from shlex import quote
 
+from streamlog.dates import datetime
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.cell_masks import masks_of
 from streamlog.files.column_types import (

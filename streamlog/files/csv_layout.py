@@ -7,8 +7,6 @@
 A first row of years (`country,2023,2024`) is a header.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -27,8 +25,8 @@ _NEARBY_ROWS: Final = 20
 _SEP_LINE: Final = re.compile(r'sep=([^"\r\x80-\U0010ffff])\s*', re.IGNORECASE)
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 
-Table = Sequence[list[str]]
-Note = Callable[[str], object]
+type Table = Sequence[list[str]]
+type Note = Callable[[str], object]
 
 
 class Layout(NamedTuple):

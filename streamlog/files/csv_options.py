@@ -1,7 +1,5 @@
 """The options for reading CSV, shared by the file source and `streamlog produce`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -8,14 +8,12 @@ Each value is a JSON object of strings, with null for empty cells. The column ty
 that another process can continue in the middle of the file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import accumulate, chain
-from shlex import quote
 from typing import Any, Final, NamedTuple
+lazy from shlex import quote
 
 import msgspec
 

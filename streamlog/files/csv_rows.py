@@ -6,8 +6,6 @@ A quoted cell may contain newlines. A quote that is never closed affects only it
 Source: RFC 4180.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Sequence

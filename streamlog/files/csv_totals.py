@@ -7,8 +7,6 @@ jam,2,6.50
 Total,6,24.50          totals
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A date counts only if it begins with the year, because the order of day and month is otherwise unknown.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

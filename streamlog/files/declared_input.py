@@ -1,16 +1,14 @@
 """Convert JSON and CSV input to the formats and types of a declared topic, for `produce` and for sources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import SCHEMA_TYPES, TEXT_KINDS, converter, types_of
 from streamlog.files.json_paths import fields_of
@@ -77,38 +75,16 @@ class DeclaredInput:
         return fitted
 
     def check_header(self, path: str, data: bytes | None, keys: Iterable[str]) -> None:
-        """Raise `ConnectorError` if a file lacks a field, and has an unused column that may be meant for it.
-
-        Args:
-            path: The file.
-            data: One of its rows, as JSON.
-            keys: The columns that form the record's key.
-        """
-        try:
-            columns = fields_of(data or b"")
-            newest = self._declarations[-1]
-        except (*UNDECODABLE, IndexError):
+        """Apply `check_columns` to the newest class. `keys` are the columns that form the record's key."""
+        if not self._declarations:
             return
-        types = newest.types
+        types = self._declarations[-1].types
         record, *others = alternatives(types[0], types)
         if record.has_validator or any(other.kind != "null" for other in others):
             return  # a validator may rename columns, and the classes of a union read different ones
-        names = {field.name: set(map(letters_of, (field.name, *field.aliases))) for field in record.fields}
-        used = set(map(letters_of, (*keys, *record.computed, *EXPORT_COLUMNS))).union(*names.values())
-        unused = [name for name in columns if letters_of(name) not in used]
-        present = set(map(letters_of, columns))
-        omitted = [
-            field.name
-            for field in record.fields
-            if not field.is_required and present.isdisjoint(names[field.name])
-        ]
-        if omitted and unused:
-            raise ConnectorError(
-                f"{path} has no column for the field {' or '.join(map(repr, omitted)):.200} of topic {self._topic!r}, "
-                f"and no field reads its column {' or '.join(map(repr, unused)):.200}. Name the columns of a CSV file "
-                "with --columns (columns=), or leave the unused ones out with --exclude (exclude=)",
-                is_mistake=True,
-            )
+        optional = {field.name: field.aliases for field in record.fields if not field.is_required}
+        names = (name for field in record.fields for name in (field.name, *field.aliases))
+        check_columns(path, data, f"topic {self._topic!r}", optional, (*keys, *record.computed, *names))
 
     def unchecked(self, data: bytes, headers: Headers = ()) -> bytes:
         """Return input in the declared format, whether or not the class can read it. Raises `BadLine`."""
@@ -160,6 +136,37 @@ class DeclaredInput:
         kind = self._kinds.get(name, "any")
         accepted = self._fitter.kinds_at([name])
         return accepted.pop() if kind == "any" and len(accepted) == 1 else kind
+
+
+def check_columns(
+    path: str, data: bytes | None, reader: str, fields: Mapping[str, Iterable[str]], known: Iterable[str]
+) -> None:
+    """Raise `ConnectorError` if a file lacks a field, and has an unused column that may be meant for it.
+
+    Args:
+        path: The file.
+        data: One of its rows, as JSON.
+        reader: The topic, stream or table that declares the fields.
+        fields: The fields that a row can lack without an error, each with its aliases.
+        known: The names of all columns that are read.
+    """
+    try:
+        columns = fields_of(data or b"")
+    except UNDECODABLE:
+        return
+    used = set(map(letters_of, (*known, *EXPORT_COLUMNS)))
+    unused = [name for name in columns if letters_of(name) not in used]
+    present = set(map(letters_of, columns))
+    omitted = [
+        name for name, aliases in fields.items() if present.isdisjoint(map(letters_of, (name, *aliases)))
+    ]
+    if omitted and unused:
+        raise ConnectorError(
+            f"{path} has no column for the field {' or '.join(map(repr, omitted)):.200} of {reader}, "
+            f"and no field reads its column {' or '.join(map(repr, unused)):.200}. Name the columns of a CSV file "
+            "with --columns (columns=), or leave the unused ones out with --exclude (exclude=)",
+            is_mistake=True,
+        )
 
 
 def typed_cells(row: dict[str, Any], specs: Mapping[str, str], shape: TypeShape) -> bytes:

@@ -6,8 +6,6 @@
 Each step returns None for irregular input, which the caller then decodes record by record, with its own errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from decimal import Decimal
@@ -15,6 +13,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.files.typed_columns import struct_columns, struct_decoder
 from streamlog.values.described_values import UNDECODABLE, completion
 from streamlog.values.descriptions import Encoding
@@ -27,22 +26,34 @@ CELL_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("string", "uuid", "bytes", "decimal", "date", "time", "timestamp", "local"), str | None),
 }
 """The types that decoding checks. The cells of other kinds may be any JSON."""
+_KINDS: Final = {bool | None: "b", int | None: "i", int | float | None: "d", str | None: "s"}
+"""The C extension's letter for each type of cell."""
+_typed_fields: Any = getattr(speedups, "typed_fields", None)
+_decode: Final = msgspec.json.Decoder().decode
 
 
 class DescribedColumns:
-    """A decoder for JSON objects that have no undeclared fields.
+    """A decoder for the JSON objects of a class.
 
     Its cells are the fields that `described_values.decoder_of` gives each record, except that doubles are floats.
     """
 
-    def __init__(self, encoding: Encoding, names: Collection[str] | None = None) -> None:
-        """Choose the decoder for the named fields, or for all of them."""
+    def __init__(
+        self, encoding: Encoding, names: Collection[str] | None = None, *, ignores_others: bool = False
+    ) -> None:
+        """Choose the decoder for the named fields, or for all of them.
+
+        An undeclared field makes a value irregular, unless the caller `ignores_others`. That permits the C extension,
+        which is faster, but needs every record to have all the fields.
+        """
         fields = encoding.shape.fields
         wanted = {field.name: field for field in fields if names is None or field.name in names}
         variants = [
             field for shape in encoding.members.values() for field in shape.fields if field.name in wanted
         ]
         self._names = list(wanted)
+        kinds = [_KINDS.get(CELL_TYPES.get(field.shape.kind), "") for field in wanted.values()]
+        self._kinds = "".join(kinds).encode() if ignores_others and _typed_fields and all(kinds) else b""
         self._decoder: msgspec.json.Decoder[Any] | None = None
         needs_completion = any(completion(field.shape) for field in (*wanted.values(), *variants))
         if encoding.format != "json" or not wanted or needs_completion:
@@ -63,6 +74,9 @@ class DescribedColumns:
         """Return the cells of each field, or None if a value is irregular. Those of a tombstone are None."""
         if self._decoder is None:
             return None
+        columns = _typed_fields(values, tuple(self._names), self._kinds, _decode) if self._kinds else None
+        if columns and not any(map(_may_be_rounded, self._kinds, columns)):
+            return dict(zip(self._names, columns, strict=True))
         decode = self._decoder.decode
         row = self._decoder.type
         nulls = row(**dict.fromkeys(row.__struct_fields__))
@@ -72,6 +86,11 @@ class DescribedColumns:
         except (*UNDECODABLE, ArithmeticError):
             return None
         return struct_columns(rows, self._names)
+
+
+def _may_be_rounded(kind: int, cells: list[Any]) -> bool:
+    """Return whether the C extension may have rounded a large integer to a double, which callers must report."""
+    return kind == ord("d") and max(map(abs, filter(None, cells)), default=0) >= 2**53
 
 
 def _spec(field: Field, is_required: bool) -> tuple[str, Any, Any]:

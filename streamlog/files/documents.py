@@ -3,12 +3,11 @@
 An array is read completely before it is split. NaN and Infinity count as numbers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, NamedTuple
+lazy from json import JSONDecodeError, JSONDecoder
 
 import msgspec
 
@@ -55,8 +54,6 @@ def split_documents(content: bytes, is_final: bool, items: str | None = None) ->
     Raises:
         UnsupportedOperationError: The content is not UTF-8, or a document has no `items`.
     """
-    from json import JSONDecodeError
-
     whole_size = len(content) if is_final else content.rfind(b"\n") + 1
     # Such a document need not wait for its newline.
     may_be_whole = content[-64:].rstrip().endswith((b"}", b"]"))
@@ -95,8 +92,6 @@ def split_documents(content: bytes, is_final: bool, items: str | None = None) ->
 
 def _spans(text: str, start: int, end: int) -> list[tuple[int, int]]:
     """Return the start and end of the documents from the line `text[start:end]` to the next line's end after one."""
-    from json import JSONDecodeError
-
     line = text[start:end]
     try:
         return [(start + first, start + last) for first, last in _consecutive(line, 0)]
@@ -109,8 +104,6 @@ def _spans(text: str, start: int, end: int) -> list[tuple[int, int]]:
 
 def _consecutive(text: str, position: int) -> list[tuple[int, int]]:
     """Return the spans of the documents from `position` on, until one is the last on its line."""
-    from json import JSONDecodeError
-
     spans: list[tuple[int, int]] = []
     while (first := _WHITESPACE.match(text, position).end()) < len(text):  # type: ignore[union-attr]
         if spans and "\n" in text[position:first]:
@@ -125,8 +118,6 @@ def _consecutive(text: str, position: int) -> list[tuple[int, int]]:
 @cache
 def _raw_decoder() -> Callable[[str, int], tuple[object, int]]:
     """Return a function that finds the end of a document. It discards the values, which would need far more memory."""
-    from json import JSONDecoder
-
     return JSONDecoder(object_pairs_hook=len, parse_int=len, parse_float=len).raw_decode
 
 

@@ -13,16 +13,14 @@ none. Such headers, which read like a sentence, are accepted only with `loose`, 
 A level that is a word is returned as written. Single letters, symbols and syslog priorities are spelled out.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
-from streamlog.files.log_times import TIMESTAMP
+lazy from streamlog.files.log_times import TIMESTAMP
 
-Fields = dict[str, str | None]
+type Fields = dict[str, str | None]
 """The strings in a line, by column name. The key `time` is present if the header has a time of day."""
 
 SENTENCE: Final = "(sentence)"

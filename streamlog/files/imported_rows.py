@@ -4,8 +4,6 @@ Only records with the headers of an import are converted, so a class is as stric
 that the class reads as it is stays as it is, unless the class would misread it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
@@ -17,6 +15,7 @@ from streamlog.files.column_types import HEADER, NATIVE_HEADER, types_of
 from streamlog.record import Headers
 from streamlog.values.descriptions import Encoding
 from streamlog.values.fitting import letters_of
+lazy from streamlog.files.declared_input import DeclaredInput
 
 IMPORT_HEADERS: Final = frozenset({HEADER, NATIVE_HEADER, "file", "__op"})
 """Each imported row has one of these. Rows that hold only strings have no types."""
@@ -84,8 +83,6 @@ class ImportedRows:
 
     @cached_property
     def _inputs(self) -> dict[bool, Any]:
-        from streamlog.files.declared_input import DeclaredInput
-
         return {
             has_cells: DeclaredInput(
                 self._topic, self._encoding, [self._encoding], has_cells=has_cells, is_reader=True

@@ -1,15 +1,14 @@
 """Find the time, level and message of a JSON log line, for which each logger has its own field names."""
 
-from __future__ import annotations
-
+import re
 from collections.abc import Mapping
-from datetime import date
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import date
 from streamlog.files.generic_logs import LEVEL_WORDS, PAIR_KEYS
-from streamlog.files.log_times import numeric_date, parse_timestamp
+lazy from streamlog.files.log_times import numeric_date, parse_timestamp
 
 LOG_FIELDS: Final = {
     "time": (
@@ -21,6 +20,8 @@ LOG_FIELDS: Final = {
     "message": PAIR_KEYS["message"],
 }  # fmt: skip
 """The fields in which common loggers put each log column, in lower case. The first that a line has counts."""
+LOG_FILE: Final = re.compile(rb"\.log(?:[.-][^/]*)?$")
+"""The names of files in which any JSON object with a message is a log line."""
 _LEVELS: Final = frozenset(LEVEL_WORDS.split("|"))
 
 

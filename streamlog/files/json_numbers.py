@@ -1,7 +1,5 @@
 """Decode JSON so that writing it again changes no number."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final

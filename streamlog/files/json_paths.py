@@ -1,7 +1,5 @@
 """Look up values in undecoded JSON by paths such as `data.events` or `-1.id`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final
@@ -53,6 +51,21 @@ def scalar_fields(content: msgspec.Raw, depth: int) -> Iterator[tuple[str, msgsp
         if not bytes(value).startswith((b"{", b"[")):
             yield name, value
         yield from ((f"{name}.{path}", inner) for path, inner in scalar_fields(value, depth - 1))
+
+
+def scalars_outside(content: msgspec.Raw, excluded: msgspec.Raw) -> Iterator[tuple[str, Any]]:
+    """Yield the path and value of each scalar at any depth, except those in a part that `json_at` has returned."""
+    unvisited = [("", content)]
+    while unvisited:
+        path, part = unvisited.pop()
+        if part == excluded:
+            continue
+        if bytes(part).startswith(b"{"):
+            unvisited += reversed([(f"{path}.{name}", inner) for name, inner in fields_of(part).items()])
+        elif bytes(part).startswith(b"["):
+            unvisited += reversed([(f"{path}.{at}", inner) for at, inner in enumerate(elements_of(part))])
+        else:
+            yield path[1:], msgspec.json.decode(part)
 
 
 def summary(content: msgspec.Raw) -> str:

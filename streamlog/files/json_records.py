@@ -7,22 +7,23 @@ Data that is not valid UTF-8 is written as {"base64": "..."}. If `consume` has d
 field "stored_bytes" has the key, value or headers as they are stored.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.errors.wording import readable
 from streamlog.record import Record
+lazy from streamlog.files.json_numbers import LOSSLESS
+lazy from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
 
 FIELDS: Final = frozenset(Record.__struct_fields__)
 """The field names of a record in JSON."""
 STORED: Final = "stored_bytes"
-_LOCATION: Final = frozenset({"topic", "partition", "offset"})
+LOCATION: Final = frozenset({"topic", "partition", "offset"})
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 _SECONDS: Final = range(10**9, 10**10)
 """The years 2001 to 2286 in seconds since the epoch. As milliseconds, these would all be in early 1970."""
@@ -41,7 +42,7 @@ class DecodedRecord(Record, frozen=True):
 def parse_json(
     text: bytes,
     envelopes: bool = True,
-    on_doubt: Callable[[str], object] | None = None,
+    on_doubt: Callable[[list[str]], object] | None = None,
     expects_records: bool = False,
     note_time: Callable[[str, int], object] | None = None,
 ) -> Record:
@@ -68,7 +69,7 @@ def parse_json(
     if not document or document.keys() - FIELDS:
         return Record(value=text)
     if on_doubt is not None and "value" in document and _resembles_data(document, expects_records):
-        on_doubt(", ".join(document))
+        on_doubt(list(document))
     if "value" not in document:
         raise BadLine(
             f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone, '
@@ -78,8 +79,6 @@ def parse_json(
     if note_time is not None and isinstance(document.get("timestamp"), str):
         note_time(document["timestamp"], timestamp)
     if not {type(document.get("key")), type(document["value"])}.isdisjoint((dict, list, float)):
-        from streamlog.files.json_numbers import LOSSLESS
-
         document = LOSSLESS.decode(text)
     record = _record(document, timestamp)
     if stored is None:
@@ -98,9 +97,9 @@ def _record(document: dict[str, Any], timestamp: int) -> Record:
 
 def _resembles_data(document: dict[str, Any], expects_records: bool) -> bool:
     """Return whether an object with only record fields is more likely a reading or a table row."""
-    if document.keys() >= _LOCATION:
+    if document.keys() >= LOCATION:
         return False  # written by `consume`
-    if document.keys() & _LOCATION:
+    if document.keys() & LOCATION:
         return True  # these fields are dropped
     if "key" in document or "headers" in document:
         return False
@@ -177,8 +176,6 @@ def _headers(given: Any) -> tuple[tuple[str, bytes | None], ...]:
 
 def time_ms(text: str) -> int | None:
     """Convert a time, which is local by default, to ms since the epoch. Return None if it is invalid."""
-    from streamlog.values.times import epoch_ms, timestamp_of
-
     try:
         milliseconds = -1 if text.isdecimal() else epoch_ms(timestamp_of(text), is_local=True)
     except ValueError, OverflowError, OSError:
@@ -188,10 +185,6 @@ def time_ms(text: str) -> int | None:
 
 def local_time_note(text: str, milliseconds: int) -> str | None:
     """Describe the instant that `time_ms` has returned for a time, or return None if the time has a zone."""
-    from datetime import timedelta
-
-    from streamlog.values.times import EPOCH, timestamp_of
-
     if timestamp_of(text).tzinfo is not None:
         return None
     instant = (EPOCH + timedelta(milliseconds=milliseconds)).isoformat(" ")[:-6]

@@ -13,8 +13,6 @@ stored with persistent queries, so its columns must never change. The name can h
     generic+time+level+4                  the index of the level among the fields, if its form does not show
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -29,7 +27,7 @@ from streamlog.files.generic_logs import (
     level_field,
     level_indexes,
 )
-from streamlog.files.log_times import date_orders, needs_order
+lazy from streamlog.files.log_times import date_orders, needs_order
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"

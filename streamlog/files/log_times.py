@@ -10,13 +10,12 @@ A timestamp with a UTC offset or an unambiguous zone abbreviation is converted t
 written; see `log_zones.py`. The patterns only find the parts of a timestamp, and `values.times` reads its date.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from typing import Final
 
+from streamlog.dates import date, datetime
 from streamlog.values.times import MONTH_ABBREVIATIONS, common_timestamp, parse_date
 
 _ZONE_HOURS: Final = {

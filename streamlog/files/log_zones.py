@@ -4,17 +4,16 @@ The zone's header also names the topic of the import, as in `Europe/Paris logs`.
 A machine whose local time is UTC adds no zone. A time without a zone and without that header is taken as written.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC
 from functools import lru_cache
 from itertools import groupby
 from typing import Final
-from zoneinfo import ZoneInfo, available_timezones
+lazy from zoneinfo import ZoneInfo, available_timezones
 
+from streamlog.dates import datetime
 from streamlog.record import Headers
 from streamlog.values.calendars import DAY_MS
 from streamlog.values.times import epoch_ms

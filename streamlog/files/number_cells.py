@@ -8,8 +8,6 @@
 A cell with a leading zero (007) or the form of an international phone number is an identifier, not a number.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Times are truncated to microseconds, and timestamps with a zone are converted to
 Hive's `field=value` directories add the columns that partitioning has removed from the file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -13,6 +11,7 @@ from itertools import takewhile
 from pathlib import PurePath
 from typing import IO, Any, Final
 from urllib.parse import unquote
+lazy from tempfile import TemporaryFile
 
 from streamlog.errors import ConfigError, UnsupportedOperationError
 from streamlog.files.column_types import decimal_spec, native_headers
@@ -38,8 +37,6 @@ def arrow() -> Any:
 @contextmanager
 def spooled(chunks: Iterable[bytes]) -> Iterator[IO[bytes]]:
     """Copy a pipe or decompressed content to a temporary file, because Parquet is read from its end."""
-    from tempfile import TemporaryFile
-
     with TemporaryFile() as file:
         file.writelines(chunks)
         yield file
@@ -130,6 +127,8 @@ def _spec(kind: Any) -> str | None:
     types = arrow().types
     if types.is_decimal(kind):
         return decimal_spec(kind.precision, kind.scale)
+    if getattr(kind, "extension_name", None) == "arrow.uuid":
+        return "uuid"
     if types.is_timestamp(kind):
         return "timestamptz" if kind.tz else "timestamp"
     specs = {
@@ -137,6 +136,7 @@ def _spec(kind: Any) -> str | None:
         types.is_uint64: decimal_spec(20, 0),
         types.is_integer: "integer",
         types.is_floating: "double",
+        types.is_duration: "duration",
         types.is_date: "date",
         types.is_time: "time",
         types.is_binary: "binary",

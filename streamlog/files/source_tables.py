@@ -6,8 +6,6 @@ stores its tables' columns next to the topic's description. The structs are stor
 default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
@@ -15,8 +13,8 @@ from typing import Final
 import msgspec
 
 from streamlog.files.column_types import NATIVE_HEADER, ColumnTypes, native_headers, types_of
-from streamlog.files.json_paths import fields_of
 from streamlog.record import Headers
+lazy from streamlog.files.json_paths import fields_of
 
 UNAVAILABLE: Final = "__unavailable"
 """The header that lists, as a JSON array, the columns whose values are in neither the log nor the table."""

@@ -6,12 +6,10 @@ Invariant: a column gets the values that the converters of `column_types` give i
 each cell only if the column has an irregular one, or a type that no single call can parse.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import UTC
 from decimal import Decimal
 from functools import lru_cache
 from itertools import chain, groupby, repeat
@@ -22,11 +20,12 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.files.column_types import DATES, IEEE_DOUBLE, ColumnTypes, types_of
 from streamlog.record import Headers, Record
 from streamlog.values.numbers import EXACT
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 
 _SCALARS: Final = {"integer": int, "double": float, "boolean": bool}
 _Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
@@ -153,7 +152,7 @@ class BatchTypes:
 
 def typed_column(name: str, types: ColumnTypes, cells: list[Any]) -> list[Any]:
     """Return the Python values of a column whose records have one header. The result may be `cells` itself."""
-    if name not in types.specs:
+    if name not in types.types:
         return cells
     spec, convert, classes = types.specs[name], types.converters[name], set(map(type, cells)) - {NoneType}
     if classes != {str}:
@@ -161,6 +160,12 @@ def typed_column(name: str, types: ColumnTypes, cells: list[Any]) -> list[Any]:
         return cells if is_typed else list(map(convert, cells))
     is_parsed = not types.is_native or spec in (*DATES, "time")
     if is_parsed and (values := parsed_column(spec, cells, not types.is_native)) is not None:
+        return values
+    if (
+        types.is_native
+        and spec == "timestamp"
+        and (values := parsed_column("timestamptz", cells)) is not None
+    ):
         return values
     distinct = {cell: convert(cell) for cell in set(cells)}
     return list(map(distinct.__getitem__, cells))

@@ -35,8 +35,6 @@ Sources: KIP-98, KIP-82, KIP-534; Kafka DefaultRecordBatch, MemoryRecords.filter
 Not implemented: message formats 0 and 1; several batches in one `bytes` (split them with `parse_header`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from struct import error as struct_error

@@ -27,8 +27,6 @@ Not implemented: dictionary or run-length encoding within a column (compressing 
 better).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import ge

@@ -10,8 +10,6 @@ Invariants of a `BatchHeader` returned by `parse_header`, and of every `Batch`:
 Sources: KIP-98, KIP-534; Kafka DefaultRecordBatch.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from struct import error as struct_error
 from typing import NoReturn

@@ -3,12 +3,11 @@
 See `format.batch` for the layout and the invariants. Other packages should import these names from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from struct import error as struct_error
 from typing import Any, NamedTuple
+lazy from bisect import bisect_left
 
 from google_crc32c import value as crc32c
 from msgspec.structs import replace
@@ -68,16 +67,10 @@ class Batch(BatchHeader, frozen=True, gc=False):
 
     payload: bytes  # bytes 21..end of the batch
 
-    def prefix(self, base_offset: int, leader_epoch: int) -> bytes:
-        """Return the batch's first 21 bytes, which the CRC does not cover, with this base offset and leader epoch.
-
-        The stored batch is this prefix followed by `payload`.
-        """
-        return pack_prefix(base_offset, self.size_bytes - LENGTH_END, leader_epoch, self.magic, self.crc)
-
     def encode(self) -> bytes:
         """Return the bytes of the whole batch."""
-        return self.prefix(self.base_offset, self.leader_epoch) + self.payload
+        length = self.size_bytes - LENGTH_END
+        return pack_prefix(self.base_offset, length, self.leader_epoch, self.magic, self.crc) + self.payload
 
     def with_offsets(self, base_offset: int, leader_epoch: int) -> Batch:
         """Return a copy with the offset and epoch that a leader assigned. Payload and CRC are unchanged."""
@@ -426,8 +419,6 @@ def _map_records(
     if start_offset > base_offset:
         wanted = start_offset - base_offset
         if isinstance(offsets, list):
-            from bisect import bisect_left
-
             skip = bisect_left(offsets, wanted)
         else:
             skip = max(0, wanted - offsets)

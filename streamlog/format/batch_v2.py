@@ -29,8 +29,6 @@ Not implemented: message formats 0 and 1 (removed in Kafka 4); per-record attrib
 use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from itertools import repeat

@@ -21,16 +21,14 @@ Sources: KIP-110 (zstd), KIP-390 (levels); Kafka CompressionType; xerial SnappyO
 Not implemented: zstd dictionaries; the broken lz4 header checksums of message formats 0 and 1 (KIP-57).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
+lazy import zlib
+
+lazy import zstandard
 
 from streamlog.errors import InvalidRecordError, UnsupportedCompressionTypeError
-
-if TYPE_CHECKING:
-    import zstandard
 
 DECOMPRESSED_BYTES_MAX = 128 * 1024 * 1024
 ZSTD_LEVEL_DEFAULT = 3
@@ -75,8 +73,6 @@ def compress(codec: Codec, data: bytes, level: int | None = None) -> bytes:
     if codec == Codec.NONE:
         return data
     if codec == Codec.GZIP:
-        import zlib
-
         gzip = zlib.compressobj(-1 if level is None else level, zlib.DEFLATED, 31)  # 31 = a gzip frame
         return gzip.compress(data) + gzip.flush()
     cramjam = _cramjam(codec)
@@ -118,8 +114,6 @@ def _compress_zstd(data: bytes, level: int) -> bytes:
     try:
         compressor = pool.pop()
     except IndexError:
-        import zstandard
-
         compressor = zstandard.ZstdCompressor(level=level)
     compressed = compressor.compress(data)
     pool.append(compressor)
@@ -127,8 +121,6 @@ def _compress_zstd(data: bytes, level: int) -> bytes:
 
 
 def _decompress_zstd(data: bytes | memoryview, bytes_max: int) -> bytes:
-    import zstandard
-
     try:
         size_bytes = zstandard.frame_content_size(data)
         if size_bytes > bytes_max:
@@ -164,8 +156,6 @@ def _read_bounded(reader: zstandard.ZstdDecompressionReader, bytes_max: int) -> 
 
 
 def _decompress_gzip(data: bytes | memoryview, bytes_max: int) -> bytes:
-    import zlib
-
     pieces: list[bytes] = []
     capacity_bytes = bytes_max
     rest: bytes | memoryview = data

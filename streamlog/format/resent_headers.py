@@ -1,11 +1,8 @@
 """The headers of a dead letter's copy, which `client.groups.resent_copies` describes."""
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers, Record
+lazy from streamlog.record import Headers, Record
 
 TIMESTAMP: Final = "__streamlog.resent.timestamp"
 GROUP: Final = "__streamlog.resent.group"

@@ -22,8 +22,6 @@ Invariants:
     reliably as that batch's own CRC would. Several corrupt payloads go unnoticed with probability 2**-32.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import repeat

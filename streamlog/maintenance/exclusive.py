@@ -1,7 +1,5 @@
 """Take a directory away from all other processes, without opening or recovering it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 

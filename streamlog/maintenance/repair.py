@@ -7,8 +7,6 @@ Invariant: the journal and every file that changes are first copied to a `discar
 be repaired, nothing changes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing

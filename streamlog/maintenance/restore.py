@@ -1,7 +1,5 @@
 """Replace the contents of a directory with those of a backup."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ The journal is not copied. Neither are the checkpoints and disk stores of stream
 from their changelogs, or the indexes of scheduled jobs, which may still have cancelled ones.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import closing

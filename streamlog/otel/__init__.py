@@ -6,19 +6,17 @@ about tracing, so it costs nothing until it is turned on.
 Not implemented: spans for polls, commits, event stores, streams, SQL and connectors.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from opentelemetry.trace import TracerProvider
 
 from streamlog.runtime import new_lock
 from streamlog.runtime.http_server import require
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import TracerProvider
-
-    from streamlog.otel.spans import Tracing
-    from streamlog.record import Record
+lazy from streamlog.otel.handlers import wrap_handlers
+lazy from streamlog.otel.sends import wrap_sends
+lazy from streamlog.otel.spans import Tracing
+lazy from streamlog.record import Record
 
 __all__ = ["StreamlogInstrumentor", "instrument", "process_span", "uninstrument"]
 
@@ -40,10 +38,6 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
     """
     global _tracing
     require("opentelemetry.trace", "tracing", "otel")
-    from streamlog.otel.handlers import wrap_handlers
-    from streamlog.otel.sends import wrap_sends
-    from streamlog.otel.spans import Tracing
-
     with _lock:
         if _tracing is None:
             _tracing = Tracing(tracer_provider)

@@ -3,8 +3,6 @@
 Invariant: a handler's results and exceptions reach its worker unchanged, so the error policy is not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

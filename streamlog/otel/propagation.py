@@ -3,8 +3,6 @@
 By default those use the W3C headers `traceparent`, `tracestate` and `baggage`, as instrumented Kafka clients do.
 """
 
-from __future__ import annotations
-
 from opentelemetry import propagate, trace
 from opentelemetry.context import Context
 from opentelemetry.trace import Span, SpanContext

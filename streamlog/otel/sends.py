@@ -7,8 +7,6 @@ Invariants:
     `flush` would then consider it reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -40,7 +38,7 @@ from streamlog.otel.spans import (
 )
 from streamlog.record import NO_OFFSET, NO_TIMESTAMP, Headers, Record
 
-Method = Callable[..., Any]
+type Method = Callable[..., Any]
 
 
 def wrap_sends(tracing: Tracing) -> None:

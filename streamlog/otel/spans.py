@@ -3,8 +3,6 @@
 Source: Semantic conventions for messaging spans, and for Kafka.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import wraps
@@ -21,7 +19,7 @@ from streamlog.otel.propagation import creation_context, custom_context, extract
 from streamlog.record import Headers, Record
 from streamlog.version import VERSION
 
-Attributes = dict[str, Any]
+type Attributes = dict[str, Any]
 GROUP: Final = "messaging.consumer.group.name"
 PARTITION: Final = "messaging.destination.partition.id"
 OFFSET: Final = "messaging.kafka.offset"

@@ -14,19 +14,15 @@ Invariants:
 4. Any thread may call these functions, but not inside a turn, because they run the application's log handlers.
 """
 
-from __future__ import annotations
-
 import atexit
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime import WARNING, Logger, new_process_lock
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.pitfalls.catalogue import Pitfall
+lazy from streamlog.pitfalls.catalogue import PITFALLS, Pitfall
 
 LOGGER: Final = "streamlog.pitfalls"
 SUBJECTS_MAX: Final = 100
@@ -95,8 +91,6 @@ def record(name: str, subject: str, message: str, *, count: int = 1, remedy: str
 
 def describe(name: str, subject: str, message: str, remedy: str | None = None) -> str:
     """Return the text of a warning: the subject, what happened, the remedy and the name."""
-    from streamlog.pitfalls.catalogue import PITFALLS
-
     declared = PITFALLS[name].remedy
     return f"{subject}: {message}. {(remedy or declared).removesuffix('.')} [{name}]"
 
@@ -105,8 +99,6 @@ def log_totals() -> None:
     """Log the total of each warning whose count has grown. Call this when a run ends."""
     if not _counts:
         return
-    from streamlog.pitfalls.catalogue import PITFALLS
-
     with _lock:
         messages = _new_totals(PITFALLS)
     for text in messages:
@@ -141,8 +133,6 @@ def checked_names(names: object, option: str = "ignore_warnings") -> frozenset[s
     """
     if not names:
         return frozenset()
-    from streamlog.pitfalls.catalogue import PITFALLS
-
     given = list(names) if isinstance(names, Iterable) and not isinstance(names, str) else [names]
     known = frozenset(name for name in map(str, given) if name in PITFALLS)
     for name in sorted(set(map(str, given)) - known):

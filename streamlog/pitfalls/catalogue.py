@@ -1,7 +1,5 @@
 """The catalogue of named warnings. The manual's page *Pitfalls* is generated from it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec
@@ -117,8 +115,8 @@ _DECLARED: Final = (
     ),
     Pitfall(
         "query-behind",
-        "A reader gets outdated results, because the persistent query that writes them is stopped and has "
-        "unprocessed input.",
+        "A reader gets outdated results, because the persistent query that writes them has unprocessed input, "
+        "and the reader cannot start it.",
         "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
     ),
     # Schemas
@@ -187,9 +185,8 @@ _DECLARED: Final = (
     ),
     Pitfall(
         "cdc-publication",
-        "Your own publication omits some operations, or includes updates of a table without a replica identity, "
-        "which PostgreSQL then rejects for all clients.",
-        "Unless that is intended, alter the publication or give the table a primary key.",
+        "Your own publication omits some operations, so a copy misses those changes.",
+        "Unless that is intended, alter the publication.",
     ),
     Pitfall(
         "cdc-generated-columns",
@@ -239,10 +236,8 @@ _DECLARED: Final = (
     ),
     Pitfall(
         "test-clock-ahead",
-        "The cluster's clock is ahead of the application's or a Kafka client's, so a delayed job runs immediately "
-        "or a new record expires.",
-        "Schedule with `delay=` instead of `at=`. Give a Kafka client's record the timestamp "
-        "`streamlog_clock.wall_ms()`.",
+        "The cluster's clock is ahead of the application's, so a job that is scheduled for later runs immediately.",
+        "Schedule with `delay=` instead of `at=`.",
     ),
 )
 

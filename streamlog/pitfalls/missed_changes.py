@@ -1,7 +1,5 @@
 """The warning for a group or queue whose hold has not kept a table's changes. The cleaner and the group log it."""
 
-from __future__ import annotations
-
 from streamlog import pitfalls
 
 

@@ -14,8 +14,6 @@ A finalizer or signal handler can call the library from a thread that already ho
 defeats any lock order. Calls that are allowed there use `holds_lock` to avoid waiting for a second lock.
 """
 
-from __future__ import annotations
-
 import _thread
 import gc
 import os
@@ -23,20 +21,19 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, cast
+from typing import Protocol, cast
+lazy import logging
+lazy from concurrent.futures import Executor, ThreadPoolExecutor
+lazy from random import Random
+lazy from types import FrameType, TracebackType
 
 from streamlog.errors import StreamlogError
 from streamlog.runtime import greenlets, platform, prefork
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.clock import Clock, SystemClock, give_way
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from concurrent.futures import Executor
-    from types import FrameType, TracebackType
-    from typing import Protocol
-else:
-    Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
+lazy from streamlog.errors.tracebacks import redact_traceback
+lazy from streamlog.errors.wording import readable, readable_lines
 
 FAILED_STEP_PAUSE_MS = 1000
 DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40
@@ -327,8 +324,6 @@ class ThreadedRuntime:
         self.clock: Clock = SystemClock() if clock is None else clock
         self.random: RandomSource = SystemRandom()
         if seed is not None:
-            from random import Random
-
             self.random = Random(seed)
 
     def lock(self) -> Lock:
@@ -432,26 +427,18 @@ class Logger:
 
     def level_check(self) -> Callable[[int], bool]:
         """Return a function that tests whether a level is enabled, and is fast enough to call for each record."""
-        import logging
-
         return logging.getLogger(self._name).isEnabledFor
 
     def log(
         self, level: int, message: str, *arguments: object, exc_info: BaseException | None = None
     ) -> None:
         """Log a message. Only exceptions from signal handlers propagate."""
-        import logging
-
-        from streamlog.errors.wording import readable, readable_lines
-
         try:
             # Convert exceptions to strings, so that a retained log record does not keep their frames alive.
             values = [str(each) if isinstance(each, BaseException) else each for each in arguments]
             values = [readable(each) if isinstance(each, str) else each for each in values]
             logger = logging.getLogger(self._name)
             if exc_info is not None:
-                from streamlog.errors.tracebacks import redact_traceback
-
                 logger.addFilter(redact_traceback)  # idempotent
             # `stacklevel` attributes the message to the caller.
             logger.log(level, readable_lines(message), *values, exc_info=exc_info, stacklevel=2)
@@ -482,8 +469,6 @@ def new_process_lock() -> TurnLock:
 
 def thread_pool(name: str, threads_max: int) -> Executor:
     """Create a bounded thread pool, for callers that must not block, such as event loops."""
-    from concurrent.futures import ThreadPoolExecutor
-
     return ThreadPoolExecutor(threads_max, name)
 
 

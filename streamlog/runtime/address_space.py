@@ -1,7 +1,5 @@
 """Read the address-space limit (`ulimit -v`), and report it in errors."""
 
-from __future__ import annotations
-
 from streamlog.runtime import platform
 
 

@@ -7,26 +7,23 @@
    use a `ManualClock`.
 4. Patching the `time` module does not affect `SystemClock`. Waits take real time, so deadlines must use real time
    too. Only the wall clock follows time-machine, which replaces it inside the interpreter, and freezegun.
+5. Connections live in real time. Their sessions, leases and timeouts use `connection_clock`, which omits the time that
+   a test has skipped, because the other end has had no chance to send anything during it.
 
 Sources: TigerBeetle's time.zig; aioquic's `now` arguments.
 """
-
-from __future__ import annotations
 
 import sys
 import time
 from functools import partial
 from types import ModuleType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
+
+lazy from streamlog.runtime.frozen_dates import protect_modules
 
 if TYPE_CHECKING:
-    from typing import Protocol
-
     _time = time
-else:
-    Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
-
-    # Load a private copy of `time`, which is unpatched even if time is frozen during this import.
+else:  # Load a private copy of `time`, which is unpatched even if time is frozen during this import.
     _time = time.__spec__.loader.create_module(time.__spec__)
     time.__spec__.loader.exec_module(_time)
 
@@ -56,9 +53,7 @@ def _follow(time_ns: object) -> None:
     """Let the wall clock follow freezegun if a reference to `time.time_ns` has been replaced."""
     is_frozen = getattr(time_ns, "__module__", None) == "freezegun.api"
     if is_frozen != (_wall_ns.func is _frozen_ns):
-        from streamlog.runtime.frozen_dates import protect_modules, restore_imports
-
-        (protect_modules if is_frozen else restore_imports)()
+        protect_modules()  # also at the end, when freezegun reads the modules that were imported meanwhile
         _wall_ns.__setstate__((_frozen_ns if is_frozen else _time.time_ns, (), {}, None))  # type: ignore[attr-defined]
 
 
@@ -189,6 +184,11 @@ class ManualClock:
 def follows_system(clock: Clock) -> bool:
     """Return whether a clock runs with the system's, perhaps ahead of it. That of a simulation does not."""
     return isinstance(clock, SystemClock) or hasattr(clock, "wall_ahead_ms")
+
+
+def connection_clock(clock: Clock) -> Clock:
+    """Return the clock for connections, which is `clock` itself unless a test can move that ahead of real time."""
+    return getattr(clock, "real", clock)
 
 
 def is_local_time_utc() -> bool:

@@ -9,8 +9,6 @@ Invariants:
 Source: gevent.monkey.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import weakref
@@ -21,7 +19,7 @@ from streamlog.errors import IllegalStateError
 from streamlog.runtime.hooks import forks
 
 _background: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
-_inherited: Final[set[Any]] = set()
+inherited: Final[set[Any]] = set()
 
 
 def are_threads() -> bool:
@@ -104,13 +102,13 @@ def note_background_task() -> None:
 
 def stop_if_inherited() -> None:
     """Never return to a background greenlet of the parent process. Call this after each wait."""
-    if _inherited and sys.modules["greenlet"].getcurrent() in _inherited:
+    if inherited and sys.modules["greenlet"].getcurrent() in inherited:
         while True:
             sys.modules["gevent"].get_hub().switch()
 
 
 def _after_fork() -> None:
-    _inherited.update(_background)  # the references keep their `finally` blocks from running
+    inherited.update(_background)  # the references keep their `finally` blocks from running
     for lock in list(_process_locks):
         lock._renew()
 

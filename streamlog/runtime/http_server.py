@@ -1,21 +1,18 @@
 """Run a WSGI application on Waitress in background threads, for the web console and the schema registry."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
+lazy import re
+lazy import socket
+lazy from ipaddress import ip_address
 
 from streamlog.errors import ConfigError, ListenerError, UnsupportedOperationError
 from streamlog.runtime import ThreadTask, new_lock, platform
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.platform.sockets import SOCKETS_MAX
-
-if TYPE_CHECKING:
-    from socket import socket
-    from typing import Self
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 CONNECTIONS_MAX: Final = SOCKETS_MAX or 500
@@ -38,8 +35,6 @@ def require(module: str, feature: str, extra: str) -> Any:
 
 def is_loopback(host: str) -> bool:
     """Return whether only this machine can reach a host name or address."""
-    from ipaddress import ip_address
-
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -52,8 +47,6 @@ def foreign_request_problem(environ: Mapping[str, Any]) -> str | None:
     A web page can reach such a server through the user's browser. Its requests then have another `Origin`
     or, after DNS rebinding, another `Host`.
     """
-    import re
-
     host, origin = environ.get("HTTP_HOST", "").lower(), environ.get("HTTP_ORIGIN")
     found = re.fullmatch(r"(?:\[([^]]+)\]|([^:]+))(?::\d+)?", host)
     if found is None or not is_loopback(found[1] or found[2]):
@@ -157,10 +150,8 @@ class HttpServer:
             self.on_close()
 
 
-def _bound(host: str, port: int, feature: str) -> socket:
+def _bound(host: str, port: int, feature: str) -> socket.socket:
     """Return a socket that listens on the address."""
-    import socket
-
     if isinstance(port, bool) or not isinstance(port, int) or not 0 <= port <= 65535:
         raise ConfigError(
             f"invalid port={port!r} for {feature}: expected an integer from 0 to 65535",

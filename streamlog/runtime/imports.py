@@ -1,7 +1,5 @@
 """Recovery of the import system in a forked child."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from typing import Any

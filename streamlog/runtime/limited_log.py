@@ -1,13 +1,9 @@
 """Messages that can occur once for every record, limited so that they cannot flood the application's log."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.runtime import ERROR, INFO, WARNING, Logger, new_lock
-
-if TYPE_CHECKING:
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.runtime.clock import Clock
 
 MESSAGES_MAX: Final = 10
 TEXT_CHARACTERS_MAX: Final = 300

@@ -8,8 +8,6 @@ Only the code itself can tell, so each of its branches that may block calls `che
 Invariant: whatever an attempted function does before such a check can be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final

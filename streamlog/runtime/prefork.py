@@ -6,16 +6,13 @@ Neither it nor gunicorn's master yields to greenlets.
 Sources: uWSGI's `uwsgi_reload` and `uwsgi_plugins_atexit`; gunicorn's `Arbiter`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from streamlog.errors import IllegalStateError
-from streamlog.runtime import greenlets
 from streamlog.runtime.hooks import forks
 
 FORK_HOOKS: Final = "py-call-uwsgi-fork-hooks"
@@ -42,18 +39,24 @@ def is_gunicorn_master() -> bool:
     return is_called_by("gunicorn.arbiter") and not is_called_by("gunicorn.workers.base")
 
 
-def prepare_uwsgi_master() -> None:
-    """Call this before uWSGI's master joins a shared directory.
+def check_fork_hooks() -> None:
+    """Raise IllegalStateError if uWSGI is going to fork this process without notifying Python.
 
-    Raises:
-        IllegalStateError: It could never give the directory up, as it has no threads and no notice of a fork.
+    The interpreter could then crash or hang in a child that starts a thread.
     """
-    has_hooks = sys.modules["uwsgi"].opt.get(FORK_HOOKS) not in (None, b"0", b"false", b"off", b"no")
-    if greenlets.are_threads() and not has_hooks:
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "opt") or uwsgi.opt.get(FORK_HOOKS) not in (None, b"0", b"false", b"off", b"no"):
+        return
+    # Without a master, the first worker loads the application before it has its ID, and then forks the others.
+    if is_uwsgi_master() or (not uwsgi.masterpid() and not uwsgi.worker_id() and uwsgi.numproc > 1):
         raise IllegalStateError(
-            "uWSGI's master cannot share a directory after gevent's monkey patches unless Python is notified of its "
-            f"forks; add the uWSGI option {FORK_HOOKS} or lazy-apps"
+            "a cluster cannot be opened before uWSGI forks its workers, unless Python is notified of the forks; "
+            f"add the uWSGI option {FORK_HOOKS} or lazy-apps"
         )
+
+
+def prepare_uwsgi_master() -> None:
+    """Call this before uWSGI's master joins a shared directory."""
     if not sentinels:
         descriptor, other_end = os.pipe()
         os.close(other_end)

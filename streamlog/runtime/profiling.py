@@ -4,8 +4,6 @@ A thread has one profile function. Profilers that are written in C, such as pyin
 Python code cannot put back, and `sys.getprofile` does not even show yappi's. The call therefore runs in a new thread.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,7 +15,7 @@ from streamlog.runtime import greenlets
 
 WAIT_SECONDS_MAX: Final = 2.0
 
-ProfileFunction = Callable[[FrameType, str, Any], None]
+type ProfileFunction = Callable[[FrameType, str, Any], None]
 
 
 def profiled_call(function: Callable[[], Any], on_event: ProfileFunction) -> Any:

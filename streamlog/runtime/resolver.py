@@ -4,10 +4,9 @@ glibc does not reset the locks of `getaddrinfo` in a child. If another thread he
 calls block forever, even for a numeric address.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
+lazy import socket
 
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.hooks import forks
@@ -27,8 +26,6 @@ def is_locked_by_fork() -> bool:
 
 
 def _resolve() -> None:
-    import socket
-
     # librdkafka passes this flag, which takes the lock. Without a host, no name server can delay the call.
     with suppress(OSError):
         socket.getaddrinfo(None, 0, flags=socket.AI_ADDRCONFIG)

@@ -4,12 +4,10 @@ An id is valid only in its context, and so is a reference. An id does not give a
 another subject may have had the schema first. The order of versions comes from a subject that has them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cmp_to_key
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog import pitfalls
 from streamlog.errors.schemas import (
@@ -20,10 +18,8 @@ from streamlog.errors.schemas import (
 )
 from streamlog.schemas import frames
 from streamlog.schemas.registry import GRANT_ACCESS, Registry, check_rules, if_available
-
-if TYPE_CHECKING:
-    from streamlog.client.schema_registry import RegisteredSchema
-    from streamlog.client.serde import SchemaSerde
+lazy from streamlog.client.schema_registry import RegisteredSchema
+lazy from streamlog.client.serde import SchemaSerde
 
 
 class Adoption:

@@ -1,7 +1,5 @@
 """Validate the arguments that the embedded and the remote registry both take."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

@@ -1,12 +1,10 @@
-"""Convert registered keys and values to Arrow arrays. `client.arrow.export` imports this module by name.
+"""Convert registered keys and values to Arrow arrays.
 
 A value that has no single Arrow type, such as a union of a number and a string, becomes its JSON text.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from streamlog.client.arrow.shapes import applied, with_json_text
@@ -30,10 +28,8 @@ from streamlog.values.shapes import (
 )
 from streamlog.values.spellings import time_in_style, with_times
 from streamlog.values.versions import may_lose_data
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
 
 
 class RegisteredColumns:

@@ -11,11 +11,9 @@ Enum, Literal                  enum if the values are valid symbols, or else str
 X | None                       a union, whose first branch matches the field's default
 """
 
-from __future__ import annotations
-
 from collections import abc
 from collections.abc import Callable
-from datetime import date, datetime, time
+from datetime import time
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -24,7 +22,9 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 from uuid import UUID
 
 import msgspec
+lazy from pydantic.json_schema import GenerateJsonSchema
 
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError
 from streamlog.runtime.frozen_dates import real_class
 from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
@@ -288,7 +288,6 @@ def check_written_names(cls: Any) -> None:
 
 
 def _pydantic_schema(cls: Any, marks_decimals: bool) -> Any:
-    from pydantic.json_schema import GenerateJsonSchema
 
     class WithDecimals(GenerateJsonSchema):
         """Marks decimals as msgspec does. pydantic's own schema for them is that of `float | str`."""

@@ -4,8 +4,6 @@ A request that gets no valid response is retried with backoff, unless it is not 
 own "not found" counts as one, so an outage or a wrong address is never mistaken for a missing schema.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from os import getpid
 from typing import Any, Final, NamedTuple

@@ -6,19 +6,15 @@ first byte alone proves nothing: a 64-bit integer usually begins with a zero too
 A failure of the registry is raised, and never makes data count as unregistered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.errors import DeserializationError
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas import frames
 from streamlog.schemas.formats.parsed import Codec, Parsed
-
-if TYPE_CHECKING:
-    from streamlog.client.schema_registry import RegisteredSchema
-    from streamlog.record import Headers
+lazy from streamlog.client.schema_registry import RegisteredSchema
+lazy from streamlog.record import Headers
 
 _NO_ID: Final = frames.id_frame(0)
 
@@ -26,7 +22,7 @@ _NO_ID: Final = frames.id_frame(0)
 class Writer(NamedTuple):
     """The schema that data was written with. For Protobuf, `indexes` selects the message."""
 
-    schema: RegisteredSchema
+    schema: "RegisteredSchema"
     codec: Codec
     indexes: tuple[int, ...] = ()
 

@@ -3,8 +3,6 @@
 Sources: the classes Schema, RuleSet and QualifiedSubject of confluentinc/schema-registry.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

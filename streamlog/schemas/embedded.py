@@ -1,9 +1,7 @@
 """The registry that is stored in the cluster's own topic `_schemas`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.handles import OMITTED, selection
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
@@ -19,10 +17,9 @@ from streamlog.schemas.arguments import (
 )
 from streamlog.schemas.log import SchemaLog
 from streamlog.schemas.registry import Registry
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.runtime.http_server import HttpServer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.runtime.http_server import HttpServer
+lazy from streamlog.schemas.server import serve
 
 
 class EmbeddedRegistry(Registry):
@@ -112,6 +109,4 @@ class EmbeddedRegistry(Registry):
         users: Mapping[str, str] | None = None,
         insecure: bool = False,
     ) -> HttpServer:
-        from streamlog.schemas.server import serve
-
         return serve(self, host, port, users, insecure)

@@ -7,18 +7,14 @@ Only Protobuf has message indexes: a count and that many positions, from the fil
 zigzag varints. A single zero stands for the first message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from streamlog.format.batch_v2 import unsigned_varint
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.record import Headers
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Headers
 
 KEY_HEADER: Final = "__key_schema_id"
 VALUE_HEADER: Final = "__value_schema_id"

@@ -1,9 +1,9 @@
 """Write the schema of a shape in each format, for the results of SQL queries. Every field is nullable."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any, Final
+
+lazy from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from streamlog.schemas.formats.avro_names import NAME
 from streamlog.schemas.formats.parsed import dumped
@@ -52,8 +52,6 @@ def schema_of(type: str, shape: TypeShape, previous: TypeShape | None = None) ->
         return dumped(_avro(shape, RECORD_NAME))
     if type == "JSON":
         return dumped({"title": RECORD_NAME, **_json(shape)})
-    from google.protobuf.descriptor_pb2 import FileDescriptorProto
-
     file = FileDescriptorProto(syntax="proto3")
     _fill_message(file, file.message_type.add(name=RECORD_NAME), f".{RECORD_NAME}", shape, previous)
     return parse(type, b64encode(file.SerializeToString()).decode()).text

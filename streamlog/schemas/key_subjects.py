@@ -1,17 +1,12 @@
 """Find the subject that has the versions of a topic's keys."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied
 from streamlog.schemas.registry import GRANT_ACCESS, Registry, if_available
-
-if TYPE_CHECKING:
-    from streamlog.client.schema_registry import RegisteredSchema
-    from streamlog.schemas.decoding import Writer
+lazy from streamlog.client.schema_registry import RegisteredSchema
+lazy from streamlog.schemas.decoding import Writer
 
 
 class KeySubjects:

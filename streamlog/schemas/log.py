@@ -8,12 +8,10 @@ Invariants:
  2. A change is visible to every reader before `change` returns.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 from streamlog import errors
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
@@ -24,13 +22,9 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.rules import not_permitted
 from streamlog.schemas.state import COUNTER_KEY, Change, State, with_counter
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-
-T = TypeVar("T")
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.columns import Columns
 
 OTHER_REGISTRY: Final = "schema-registry"
 """The group in which the instances of Confluent's registry and Karapace elect their writer."""
@@ -66,13 +60,13 @@ class SchemaLog:
         """Whether anything has ever been registered or configured."""
         return TOPIC in backend_of(self._cluster).topics
 
-    def read(self, inspect: Callable[[State], T]) -> T:
+    def read[T](self, inspect: Callable[[State], T]) -> T:
         """Call a function with the current state, which it must neither modify nor keep."""
         with self._using():
             self._refresh()
             return inspect(self._state)
 
-    def change(self, decide: Callable[[State], tuple[T, list[Change]]]) -> T:
+    def change[T](self, decide: Callable[[State], tuple[T, list[Change]]]) -> T:
         """Call a function of `rules` with the current state, write its records, and return its result."""
         with self._using():
             self._refresh()
@@ -122,7 +116,7 @@ class SchemaLog:
                 "change through that registry, or stop it"
             )
 
-    def _write(self, decide: Callable[[State], tuple[T, list[Change]]], deadline_ms: int) -> T:
+    def _write[T](self, decide: Callable[[State], tuple[T, list[Change]]], deadline_ms: int) -> T:
         with internal_producer(self._cluster, transactional_id=TOPIC, client_id=CLIENT_ID) as producer:
             # The markers of the previous writer's transaction may still be on their way.
             self._catch_up(self._cluster.topic(TOPIC)[0].high_watermark, deadline_ms)

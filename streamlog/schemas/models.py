@@ -1,16 +1,16 @@
 """Models: what `serde.avro`, `serde.json_schema` and `serde.protobuf` know about their schema and values."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from warnings import warn
+lazy from zlib import crc32
 
 import msgspec
+lazy from google.protobuf.message import Message
 
 from streamlog.client import serde
 from streamlog.client.schema_registry import References, RegisteredSchema, SchemaReference
@@ -26,13 +26,14 @@ from streamlog.values.foreign_types import is_pydantic, pydantic_adapter
 from streamlog.values.instances import fields_of_instance
 from streamlog.values.integral_floats import IntegralFloats
 from streamlog.values.shapes import Convert, Misfit, unexpected
+lazy from streamlog.schemas.formats.json_schema import reject_non_finite
+lazy from streamlog.schemas.formats.protobuf_evolution import message_problems
+lazy from streamlog.schemas.formats.protobuf_files import built_in
+lazy from streamlog.schemas.registry import Registry
 
-if TYPE_CHECKING:
-    from streamlog.schemas.registry import Registry
-
-Register = Callable[[str, Candidate], RegisteredSchema]
+type Register = Callable[[str, Candidate], RegisteredSchema]
 """Registers a schema under a subject, or looks it up."""
-Decode = Callable[[bytes, int], Any]
+type Decode = Callable[[bytes, int], Any]
 
 
 class Model:
@@ -46,8 +47,6 @@ class Model:
     cls: Any = None
 
     def __init__(self, candidate: Candidate, label: str | None = None) -> None:
-        from zlib import crc32
-
         self.candidate = candidate
         # Only a registration is strict, because a reader may copy a registered schema.
         if not candidate.references:
@@ -162,8 +161,6 @@ class JsonClass(Model):
         return None
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
-        from streamlog.schemas.formats.json_schema import reject_non_finite
-
         serialize = self._json.serialize_key or self._json.serialize
         deserialize = self._json.deserialize
         decoded = IntegralFloats("json", self.cls).decoded
@@ -225,8 +222,6 @@ class ProtobufClass(Model):
     """A generated message class."""
 
     def __init__(self, cls: Any) -> None:
-        from google.protobuf.message import Message
-
         if not (isinstance(cls, type) and issubclass(cls, Message)):
             raise classes.unsupported(cls, "protobuf", "expected a message class that protoc has generated")
         self.cls = cls
@@ -236,8 +231,6 @@ class ProtobufClass(Model):
         self.name = f"protobuf({self.label})"
 
     def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
-        from streamlog.schemas.formats.protobuf_files import built_in
-
         done: dict[str, RegisteredSchema] = {}
 
         def registered(file: Any, name: str) -> tuple[RegisteredSchema, Any]:
@@ -273,8 +266,6 @@ class ProtobufClass(Model):
         return encode
 
     def decoder(self, registry: Registry, writer: Writer) -> Decode:
-        from streamlog.schemas.formats.protobuf_evolution import message_problems
-
         codec: Any = writer.codec
         for problem in message_problems(self._descriptor, codec.descriptor, set()):
             if problem.endswith("KIND_CHANGED)"):  # Protobuf would silently leave such a field unset

@@ -1,17 +1,20 @@
-"""Create a cluster's registry. `client.cluster.schemas` imports this module by name."""
+"""Create a cluster's embedded or remote registry."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import os
+lazy import re
+lazy import ssl
+lazy from base64 import b64encode
+lazy from urllib.parse import unquote, urlsplit
 
 from streamlog.client.timeouts import milliseconds
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.schemas.embedded import EmbeddedRegistry
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.schemas.registry import Registry
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.schemas.connection import Connection
+lazy from streamlog.schemas.registry import Registry
+lazy from streamlog.schemas.remote import RemoteRegistry
 
 TIMEOUT_MS: Final = 30_000
 _OPTIONS: Final = (
@@ -31,13 +34,8 @@ def embedded_registry(cluster: Cluster) -> Registry:
     return EmbeddedRegistry(cluster)
 
 
-def remote_registry(options: dict[str, Any]) -> Registry | None:
+def remote_registry(options: dict[str, Any]) -> RemoteRegistry | None:
     """Remove the registry's options from `options` and its `config`, and return a client if they have a URL."""
-    from urllib.parse import unquote, urlsplit
-
-    from streamlog.schemas.connection import Connection
-    from streamlog.schemas.remote import RemoteRegistry
-
     given = {}
     if options.get("config"):
         options["config"] = dict(options["config"])
@@ -79,9 +77,6 @@ def _invalid(option: str, allowed: str) -> ConfigError:
 
 def _authorization(credentials: str | None, given: dict[str, Any]) -> str | None:
     """Return the value of the Authorization header. `credentials` has the form `user:password`."""
-    import re
-    from base64 import b64encode
-
     token = given.get("bearer_auth_token")
     if given.get("bearer_auth_credentials_source") not in (None, "STATIC_TOKEN"):
         raise _invalid("bearer_auth_credentials_source", "STATIC_TOKEN, with the token in bearer_auth_token")
@@ -101,9 +96,6 @@ def _ca_location(path: Any, scheme: str) -> str | None:
     """Return the path of a CA file, after checking that it has certificates."""
     if path is None:
         return None
-    import os
-    import ssl
-
     option = "schema_registry_ssl_ca_location"
     if scheme != "https":
         raise _invalid(option, "a schema_registry_url that begins with https://")

@@ -1,11 +1,9 @@
 """The base class of the embedded and the remote registry, which converts records for both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -33,9 +31,7 @@ from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
 from streamlog.values.branches import with_tags
 from streamlog.values.shapes import Misfit, decode_exactly, to_json
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 GRANT_ACCESS: Final = "Give the registry's user access to the subject"
 _headers: Final = attrgetter("headers")

@@ -7,13 +7,11 @@ Invariants:
     is therefore not final for a schema that was just registered, or that a record or another schema names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
@@ -38,9 +36,7 @@ from streamlog.schemas.documents import DEFAULT_CONTEXT, SchemaDocument, context
 from streamlog.schemas.formats.parsed import Dependencies
 from streamlog.schemas.formats.parsing import parse_new
 from streamlog.schemas.registry import Registry
-
-if TYPE_CHECKING:
-    from streamlog.runtime.http_server import HttpServer
+lazy from streamlog.runtime.http_server import HttpServer
 
 LAG_ATTEMPTS: Final = 6
 """The attempts to read something that probably exists. The pauses between them add up to 1.55 seconds."""

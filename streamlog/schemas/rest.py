@@ -6,12 +6,10 @@ A path that is not listed here gets the status 404. Current clients rely on that
 Not implemented: contexts, exporters, metadata, tags, rules and encryption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from inspect import signature
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.client.handles import OMITTED
 from streamlog.client.schema_registry import RegisteredSchema
@@ -27,9 +25,7 @@ from streamlog.schemas.arguments import (
 )
 from streamlog.schemas.formats.parsing import TYPES
 from streamlog.schemas.state import State, document_of
-
-if TYPE_CHECKING:
-    from streamlog.schemas.embedded import EmbeddedRegistry
+lazy from streamlog.schemas.embedded import EmbeddedRegistry
 
 _UNSUPPORTED: Final = (
     *("metadata", "ruleSet", "schemaTagsToAdd", "schemaTagsToRemove", "alias", "compatibilityGroup"),
@@ -252,7 +248,7 @@ def confluent_message(error: SchemaRegistryError, handler: Callable[..., Any], a
     return str(error)
 
 
-Handlers = Mapping[str, Callable[..., Any]]
+type Handlers = Mapping[str, Callable[..., Any]]
 _LEVEL: Final[Handlers] = {"GET": Request.level, "PUT": Request.set_level, "DELETE": Request.delete_level}
 _MODE: Final[Handlers] = {"GET": Request.mode, "PUT": Request.set_mode, "DELETE": Request.delete_mode}
 _ROUTES: Final[Mapping[str, Handlers]] = {

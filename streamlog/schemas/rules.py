@@ -6,8 +6,6 @@ that make the change, and leaves the state as it is. Error codes are those of Co
 Not implemented: contexts, metadata, tags and rules.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,12 +1,10 @@
-"""A serde of the registry, bound to the keys or values of one topic. `client.serde` imports this by name."""
-
-from __future__ import annotations
+"""A serde of the registry, bound to the keys or values of one topic."""
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from warnings import warn
 
 from streamlog.client.services.internals import AsyncCluster, blocking_of
@@ -19,11 +17,9 @@ from streamlog.schemas.models import Decode, Model, model_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
 from streamlog.schemas.tables import topic_messages
 from streamlog.values.shapes import ANY, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.schema_registry import RegisteredSchema
-    from streamlog.client.serde import SchemaSerde
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.schema_registry import RegisteredSchema
+lazy from streamlog.client.serde import SchemaSerde
 
 __all__ = ["Bound", "model_of"]
 

@@ -3,16 +3,15 @@
 A subject may contain slashes, as in `shop/money.proto`, so the path is split before it is percent-decoded.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
+from streamlog.client.cluster.listening import admits_unknown_users
 from streamlog.client.services.internals import admin_of, backend_of, before_closing, runtime_of
 from streamlog.cluster.remote_clients.local_users import LocalUsers
 from streamlog.errors import ListenerError, ReadOnlyError, StreamlogError, UnsupportedOperationError
@@ -21,9 +20,8 @@ from streamlog.runtime import ERROR, Logger
 from streamlog.runtime.http_server import HttpServer, foreign_request_problem, is_loopback
 from streamlog.schemas.formats.parsed import SCHEMA_BYTES_MAX
 from streamlog.schemas.rest import Request, Text, confluent_message, route
-
-if TYPE_CHECKING:
-    from streamlog.schemas.embedded import EmbeddedRegistry
+lazy from streamlog.schemas.embedded import EmbeddedRegistry
+lazy from streamlog.wire.security.users import Users
 
 MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
 _BODY_BYTES_MAX: Final = 8 * SCHEMA_BYTES_MAX
@@ -43,12 +41,11 @@ def serve(
         )
     accepts = None
     if users is not None:
-        from streamlog.wire.security.users import Users
-
         accepts = Users(
             users, runtime_of(registry.cluster).random, lambda: admin_of(registry.cluster).scram_credentials()
         ).accepts
-    admits = None if insecure or users is not None else _check_of_local_users(registry, host)
+    is_unchecked = insecure or users is not None or admits_unknown_users(registry.cluster, host)
+    admits = None if is_unchecked else _check_of_local_users(registry, host)
     registry.subjects()  # fail now if the cluster is closed
     server = HttpServer(
         Application(registry, accepts, is_loopback(host), admits),

@@ -13,8 +13,6 @@ Confluent's registry ignores the value of NOOP. Here it accompanies every tombst
 after compaction, and so that a reader can tell when it may have missed one.
 """
 
-from __future__ import annotations
-
 from hashlib import md5
 from typing import Any, Final, NamedTuple
 
@@ -26,7 +24,7 @@ from streamlog.schemas.documents import DEFAULT_CONTEXT, SchemaDocument, context
 from streamlog.schemas.formats.parsing import identity_of
 from streamlog.schemas.frames import guid_text
 
-Identity = tuple[str, str, tuple[SchemaReference, ...]]
+type Identity = tuple[str, str, tuple[SchemaReference, ...]]
 """The type, normalized text and references of a schema."""
 COUNTER_KEY: Final = b'{"keytype":"NOOP","magic":0}'
 _LEVEL: Final = "compatibilityLevel"

@@ -5,12 +5,10 @@ subject, as under Confluent's record name strategies, it has the fields of all t
 A topic with several Protobuf messages has the fields of all of them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property, partial, reduce
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -32,9 +30,7 @@ from streamlog.values.shapes import (
 )
 from streamlog.values.spellings import NOT_HELD, first_held, respelling
 from streamlog.values.versions import linked_versions, may_lose_data
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 _SAMPLE_RECORDS: Final = 1_000
 

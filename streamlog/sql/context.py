@@ -1,10 +1,8 @@
 """The state shared by a cluster's SQL statements: the catalogue, the planner and the running queries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,19 +15,17 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, TOPIC, Catalogue, CatalogueEntry
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
 from streamlog.sql.persistent.planner import Planner, query_of, sources_of
-from streamlog.sql.persistent.upgrade.steps import upgraded, with_target_class
 from streamlog.sql.persistent.workers.catch_up import CatchUp
 from streamlog.sql.persistent.workers.chains import Chains
 from streamlog.sql.persistent.workers.query_group import SESSION_MS, QueryGroup, edit_group
 from streamlog.sql.persistent.workers.supervisor import Workers
-from streamlog.sql.persistent.workers.worker import QueryWorker
 from streamlog.sql.pull.materialized_tables import MaterializedTables
 from streamlog.sql.statements.assertions import AssertedOffsets
-from streamlog.streams.for_sql.running import group_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.persistent.workers.error_policy import ErrorOptions
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.persistent.upgrade.steps import upgraded, with_target_class
+lazy from streamlog.sql.persistent.workers.error_policy import ErrorOptions
+lazy from streamlog.sql.persistent.workers.worker import QueryWorker
+lazy from streamlog.streams.for_sql.running import group_lock
 
 _EARLIER_INPUTS: Final = STATUS_PREFIX + "inputs:"
 """Followed by the topic of a stream, the key for the IDs of the topics from which ended queries have filled it."""

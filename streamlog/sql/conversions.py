@@ -5,9 +5,7 @@ that 0.4.0 stored, it counts a NULL instead, as `report_nulls` always does. The 
 running in the current thread collects the counts with `collecting`.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
@@ -30,7 +28,7 @@ IGNORED: Final = "ignored "
 UNDECODABLE: Final = "cannot be decoded"
 TRY_CAST: Final = "To treat such values as NULL, use TRY_CAST"
 TRY_CALL: Final = "To treat such values as NULL, put the call inside TRY_CAST"
-Position = tuple[str, int, int]
+type Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 
 
@@ -49,13 +47,15 @@ class Problem(msgspec.Struct, frozen=True):
         return ResultWarning(f"{summary} (first at {where}: {self.example})", self.count, *self.position)
 
 
-Problems = dict[str, Problem]
+type Problems = dict[str, Problem]
 
 
 class Reports(dict[str, Problem]):
     """The problems of a statement, or of the current batch of a persistent query."""
 
-    def __init__(self, is_strict: bool = False) -> None:
+    def __init__(self, is_strict: bool = False, earlier_rules: Collection[str] = ()) -> None:
+        self.earlier_rules = earlier_rules
+        """That field of a stored query's catalogue entry."""
         self.is_strict: bool | Callable[[], bool] = is_strict
         """Whether `reject` raises an error, or a function that finds that out when it is first needed."""
 
@@ -71,6 +71,12 @@ def is_strict() -> bool:
     if not isinstance(reports.is_strict, bool):
         reports.is_strict = reports.is_strict()
     return reports.is_strict
+
+
+def is_strict_without(rule: str) -> bool:
+    """Return whether the running query is strict, and does not keep one of `semantics.KEPT_RULES`."""
+    reports = _collected.get()
+    return reports is not None and rule not in reports.earlier_rules and is_strict()
 
 
 def is_counted(conversion: str) -> bool:

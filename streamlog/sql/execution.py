@@ -1,6 +1,4 @@
-"""The state of the statement that the current thread is executing: its warnings, and whether it may write."""
-
-from __future__ import annotations
+"""The state of the statement that the current thread is executing: its warnings, its moment, and whether it may write."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -10,6 +8,7 @@ from typing import Final
 from streamlog import pitfalls
 from streamlog.client.rows import ResultWarning
 from streamlog.errors import ReadOnlyError
+lazy from streamlog.client.topics.moments import Moment
 
 _warnings: Final[ContextVar[dict[ResultWarning, None] | None]] = ContextVar(
     "streamlog.sql.warnings", default=None
@@ -17,6 +16,8 @@ _warnings: Final[ContextVar[dict[ResultWarning, None] | None]] = ContextVar(
 is_read_only: Final = ContextVar("streamlog.sql.read_only", default=False)
 seen_revisions: Final[ContextVar[dict[str, int] | None]] = ContextVar("streamlog.sql.revisions", default=None)
 """The revision that the current SELECT has first seen of each query that feeds it, by uppercase name."""
+current_moment: Final[ContextVar[Moment | None]] = ContextVar("streamlog.sql.moment", default=None)
+"""The moment at which the current SELECT reads its sources."""
 
 
 @contextmanager

@@ -1,7 +1,5 @@
 """The SQL lexer, and errors that point at a position in the SQL text."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,19 +1,13 @@
 """Translate SQL's catalogue for a mirror. The state of a query moves as that of any streams application."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+lazy from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
 from streamlog.client.services.moving import StateEntry, StoredState
 from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.sql.persistent.workers.chains import INTERLEAVED
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from streamlog.record import Record
+lazy from streamlog.record import Record
 
 
 class SqlState(StoredState):

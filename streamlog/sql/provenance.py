@@ -5,8 +5,6 @@ source announces each block that it decodes, and a failed conversion searches th
 A query can decode a record or evaluate a cast several times, so repeated failures are recognized here too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -16,7 +14,7 @@ import msgspec
 
 from streamlog.sql.typedefs import Column, SqlValue
 
-Position = tuple[str, int, int]
+type Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 ENTRIES_MAX: Final = 100_000
 """The size at which the memory of counted failures is cleared. A push query can run indefinitely."""

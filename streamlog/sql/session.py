@@ -1,21 +1,20 @@
 """The `cluster.sql` interface, which executes SQL statements and returns rows."""
 
-from __future__ import annotations
-
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set, Sized, ValuesView
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from streamlog.client.cancellation import Cancellation, check_cancelled, current_cancellation, on_cancel
 from streamlog.client.rows import Rows
-from streamlog.client.running_function import check_outside_function
 from streamlog.client.services.internals import runtime_of
+from streamlog.client.topics.moments import Moment
+from streamlog.dates import date, datetime
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks.signals import ended_by_sigterm
@@ -28,27 +27,30 @@ from streamlog.sql.conversions import be_strict, collecting, null_warnings
 from streamlog.sql.execution import (
     check_may_change,
     collecting_warnings,
+    current_moment,
     current_warnings,
     reading_only,
     seen_revisions,
 )
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
-from streamlog.sql.functions.zone_marks import marking_zones, with_zones, without_marks, without_zone
+from streamlog.sql.functions.zone_marks import with_zones, without_marks, without_zone
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
 from streamlog.sql.persistent.catalogue.rules import KSQLDB, split_rules
-from streamlog.sql.persistent.workers.error_policy import marking_errors
-from streamlog.sql.persistent.workers.push_query import Changes, push
 from streamlog.sql.pull.prepared import PreparedQueries
+from streamlog.sql.pull.pull_query import ColumnarResult
+from streamlog.sql.pull.templates import Templates
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
 from streamlog.sql.typedefs import Parameters
-from streamlog.values.text_classes import is_text_instance
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.running_function import check_outside_function
+lazy from streamlog.sql.persistent.workers.error_policy import marking_errors
+lazy from streamlog.sql.persistent.workers.push_query import Changes, push
+lazy from streamlog.values.foreign_types import is_pydantic
+lazy from streamlog.values.text_classes import is_text_instance
 
 
 class Sql:
@@ -63,6 +65,7 @@ class Sql:
     def __init__(self, cluster: Cluster) -> None:
         self._context = Context(cluster)
         self._prepared = PreparedQueries(self._context)
+        self._templates = Templates(self._prepared)
         self._scripts = Scripts(self._context, self._rows)
         self._process = os.getpid()
         self._log = LimitedLog("streamlog.sql", "statement", runtime_of(cluster).clock)
@@ -91,24 +94,34 @@ class Sql:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
         check_outside_function("SQL")
-        run = partial(self._run, text, _parameters(text, parameters))
-
-        def execute() -> Rows:
-            rows = self._execute(run, read_only)
-            # The untyped results of SHOW and DESCRIBE are not affected by their warnings.
-            if rows.is_finite and rows.warnings and None not in rows.types:
-                statement = " ".join(text.split())[:_STATEMENT_CHARS_MAX]
-                self._log.warn("incomplete results", "%r: %s", statement, "; ".join(map(str, rows.warnings)))
-            return rows
-
         if cancellation is None:
-            return execute()
-        rows = cancellation.run(execute)
+            return self._logged_result(text, parameters, read_only)
+        rows = cancellation.run(partial(self._logged_result, text, parameters, read_only))
         if rows is None:
             raise QueryCancelledError("the statement was cancelled")
         if isinstance(rows, Changes):
             on_cancel(cancellation, rows.close)
         return rows
+
+    def _logged_result(self, text: str, parameters: Parameters, read_only: bool) -> Rows:
+        """Execute a SQL string, and log the warnings of its result."""
+        if parameters:
+            rows = self._look_up_or_run(text, parameters, read_only)
+        else:
+            rows = self._templates.execute(text, partial(self._look_up_or_run, read_only=read_only))
+        # The untyped results of SHOW and DESCRIBE are not affected by their warnings.
+        if rows.is_finite and rows.warnings and None not in rows.types:
+            statement = " ".join(text.split())[:_STATEMENT_CHARS_MAX]
+            self._log.warn("incomplete results", "%r: %s", statement, "; ".join(map(str, rows.warnings)))
+        return rows
+
+    def _look_up_or_run(self, text: str, parameters: Parameters, read_only: bool) -> Rows:
+        """Execute a SQL string as a direct lookup if it is one, and otherwise as a script."""
+        if len(parameters) == 1 and self._prepared.is_lookup(text):
+            check_cancelled()
+            if (rows := self._prepared.look_up(text, _parameter(parameters[0]))) is not None:
+                return rows
+        return self._execute(partial(self._run, text, _parameters(parameters)), read_only)
 
     def _run(self, text: str, parameters: Parameters) -> Rows:
         """Run statements. If they fail with parameters in the style of `sqlite3`, add a hint to the error."""
@@ -152,12 +165,12 @@ class Sql:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
         if mentions_bounds(part.text):
             check_bounds(part.statement, with_zones(parameters), self._context.planner.calendar_of)
-            if not isinstance(part.statement, (syntax.InsertValues, syntax.InsertQuery)):
-                parameters = without_marks(parameters)
+        if isinstance(part.statement, syntax.CreateAs):  # The catalogue stores them without their marks.
+            parameters = without_marks(parameters)
         if mentions_patterns(part.text) and not self._is_ksqldb(text, part.statement):
             check_patterns(text, part.statement)
         if isinstance(part.statement, syntax.Query):
-            return self._query(text, part.statement, parameters)
+            return self._query(text, part.statement, parameters, part.has_counts)
         be_strict(lambda: isinstance(part.statement, syntax.InsertValues))
         if not isinstance(part.statement, _READS):
             check_may_change(part.text)
@@ -174,24 +187,30 @@ class Sql:
             ):
                 return run(context, text, part, parameters)
 
-    def _query(self, text: str, query: syntax.Query, parameters: Parameters) -> Rows:
+    def _query(self, text: str, query: syntax.Query, parameters: Parameters, has_counts: bool) -> Rows:
         if query.emit is not None:
             return push(self._context, text, query, parameters)
         catalogue, warnings = self._context.catalogue, current_warnings()
         earlier = len(warnings)
         # A SELECT starts over if a view has changed meanwhile, because it may have rows of two versions.
+        # It also does if compaction has removed records of its moment.
+        lost_moments = 0
         while True:
             seen: dict[str, int] = {}
-            token = seen_revisions.set(seen)
-            try:
-                result = self._prepared.ask(text, query, parameters)
-                if not seen or catalogue.has_revisions(seen):
+            moment = Moment(self._context.cluster, loads=lost_moments > 1)
+            with moment, seen_revisions.set(seen), current_moment.set(moment):
+                try:
+                    result: ColumnarResult | SqlError = self._prepared.ask(
+                        text, query, parameters, has_counts
+                    )
+                except SqlError as error:
+                    result = error
+                if moment.is_lost():
+                    lost_moments += 1
+                elif not seen or catalogue.has_revisions(seen):
+                    if isinstance(result, SqlError):
+                        raise result
                     return result.rows
-            except SqlError:
-                if not seen or catalogue.has_revisions(seen):
-                    raise
-            finally:
-                seen_revisions.reset(token)
             while len(warnings) > earlier:
                 warnings.popitem()
 
@@ -280,7 +299,7 @@ def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> 
     """Execute the statements of a script one at a time, and yield each result with its own warnings."""
     session = _session_of(cluster)
     end = Rows([], [])
-    results = session._scripts.results(text, _parameters(text, parameters))
+    results = session._scripts.results(text, _parameters(parameters))
     while (rows := session._execute(lambda: next(results, end))) is not end:
         yield rows
 
@@ -292,18 +311,14 @@ def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> I
     statement = parts[0].statement if len(parts) == 1 and not parts[0].unknown_types else None
     if isinstance(statement, syntax.InsertValues):
         check_may_change(text)
-        values = (_parameters(text, parameters) for parameters in batch)
+        values = (_parameters(parameters) for parameters in batch)
         yield session._execute(partial(inserts.insert_batch, session._context, text, statement, values))
     else:
         yield from (session(text, *parameters) for parameters in batch)
 
 
-def _parameters(text: str, values: Parameters) -> tuple[Any, ...]:
-    """Convert the parameters of a script. An INSERT and the check of window bounds must know which times had a zone."""
-    if "INSERT" not in text.upper() and not mentions_bounds(text):
-        return tuple(map(_parameter, values))
-    with marking_zones():
-        return tuple(map(_parameter, values))
+def _parameters(values: Parameters) -> tuple[Any, ...]:
+    return tuple(map(_parameter, values))
 
 
 def _parameter(value: Any) -> Any:
@@ -318,10 +333,10 @@ def _parameter(value: Any) -> Any:
         return bytes(value)
     if isinstance(value, time):
         return cast(value, TIME)
-    if type(value) in (list, tuple):
-        return list(map(_parameter, value))
-    if type(value) is dict:
+    if isinstance(value, Mapping):
         return {name: _parameter(item) for name, item in value.items()}
+    if _has_elements(value):
+        return _array(value)
     if type(value).__name__ in ("NaTType", "NAType"):
         return None
     if isinstance(value, datetime) and type(value) is not datetime:
@@ -334,6 +349,33 @@ def _parameter(value: Any) -> Any:
         kind = value.dtype.kind  # Python has no nanoseconds, so `item` would return those as an integer.
         value = (value.astype(f"{kind}8[us]") if kind in "mM" and "ns" in value.dtype.str else value).item()
     return without_zone(value)
+
+
+def _has_elements(value: object) -> bool:
+    """Return whether a parameter is iterable, and is not a single value such as a string or a model."""
+    is_single = isinstance(value, (str, bytes)) or is_pydantic(type(value)) or getattr(value, "ndim", 1) == 0
+    return isinstance(value, Iterable) and not is_single
+
+
+def _array(values: Iterable[Any]) -> list[Any]:
+    """Convert a collection to an ARRAY.
+
+    Raises:
+        SqlError: It is another iterable, such as a generator, which may be endless or already exhausted.
+    """
+    is_vector = isinstance(values, Sized) and getattr(values, "ndim", None) == 1  # of NumPy or pandas
+    if not (isinstance(values, (Sequence, Set, ValuesView)) or is_vector):
+        raise SqlError(
+            f"a parameter of type {type(values).__name__} has no SQL type; to pass an ARRAY, convert it with list()"
+        )
+    elements = list(map(_parameter, values))
+    if isinstance(values, (set, frozenset)):
+        # The order of a set differs between processes, and a persistent query with other parameters is another query.
+        try:
+            elements.sort()
+        except TypeError:
+            elements.sort(key=repr)
+    return elements
 
 
 _STATEMENT_CHARS_MAX: Final = 200

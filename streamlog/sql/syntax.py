@@ -1,16 +1,12 @@
 """Syntax tree nodes for statements and expressions. Nodes are immutable and record their position."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Union
+from typing import Final, Union
 
 import msgspec
 
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.calendars import Calendar
-
-if TYPE_CHECKING:
-    from streamlog.sql.functions.types import SqlType
+lazy from streamlog.sql.functions.types import SqlType
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -27,7 +23,7 @@ class Literal(Node, frozen=True):
     value: SqlValue
     digits: str = ""
     """A number with a decimal point and no exponent, as written. It is exact, unlike the float in `value`."""
-    type: SqlType | None = None
+    type: "SqlType | None" = None
     """The type of the subquery that the value came from, if the value does not show it."""
 
 
@@ -323,7 +319,7 @@ class Column(Node, frozen=True):
     header: str | None = None
 
 
-Options = tuple[tuple[str, SqlValue], ...]
+type Options = tuple[tuple[str, SqlValue], ...]
 
 
 class Create(Node, frozen=True):
@@ -460,7 +456,7 @@ class Assert(Node, frozen=True):
     timeout_ms: int = 0
 
 
-Statement = Union[  # noqa: UP007
+type Statement = Union[  # noqa: UP007
     Query,
     Create,
     CreateAs,

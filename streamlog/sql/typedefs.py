@@ -3,8 +3,6 @@
 The aliases for keys and for the states of aggregates are in `streams/rows/typedefs.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 

@@ -15,16 +15,13 @@ Invariants:
 Source: Kafka TransactionIndex, AbortedTxn, LogSegment.collectAbortedTxns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from streamlog.errors import CorruptStoreError
 from streamlog.storage.checkpoints import LogCheckpoint, Reader, load_checkpoint
-from streamlog.storage.cleaned_transactions import AbortedTransaction
 from streamlog.storage.env_transactions import EngineError, Snapshot, WriteTransaction
 from streamlog.storage.keys import (
     ABORTED_BASE,
@@ -36,9 +33,8 @@ from streamlog.storage.keys import (
     unpack_key,
 )
 from streamlog.storage.log import iterate_values
-
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.env import Environment
 
 BLOCK_ENTRIES: Final = 128
 SAMPLE_BATCHES: Final = 32

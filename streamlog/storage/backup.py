@@ -4,21 +4,18 @@ A backup is written key by key, in order. It therefore has no free pages, its pa
 that was deleted.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from pathlib import Path
 
 from streamlog.errors import CorruptStoreError, StorageError, StreamlogTimeoutError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, sync_directory
 from streamlog.storage.keys import is_corrupt_batch
-
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.env_transactions import Snapshot
 
 COMMIT_EVERY_BYTES: Final = 16 * 1024 * 1024
 SNAPSHOT_ATTEMPTS_MAX: Final = 1_000_000
@@ -76,8 +73,6 @@ def copy_into(
 
     On failure, the partial copy is removed.
     """
-    from pathlib import Path
-
     path = Path(path)
     created = not path.exists()
     path.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)

@@ -4,8 +4,6 @@ Source: Ross Williams, "A Painless Guide to CRC Error Detection Algorithms". A C
 between the stored and the computed CRC depends only on the position of the wrong bit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from google_crc32c import value as crc32c

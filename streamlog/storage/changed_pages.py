@@ -4,8 +4,6 @@ LMDB copies a page before it changes it. So while both snapshots are pinned, a p
 stands for the same subtree, and the comparison reads only the pages that differ.
 """
 
-from __future__ import annotations
-
 import sys
 from struct import error as struct_error
 from typing import Final
@@ -25,7 +23,7 @@ from streamlog.storage.pages import (
 
 _DATA_VERSION: Final = 1
 
-Extents = dict[int, int]
+type Extents = dict[int, int]
 """The first page and the number of pages of each branch, leaf or large value."""
 
 

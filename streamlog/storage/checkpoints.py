@@ -4,9 +4,7 @@ A checkpoint is written in the same LMDB transaction as the batches that it cove
 page. It is a cache, which `verification` can rebuild from the batches.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -21,11 +19,6 @@ from streamlog.storage.keys import (
     checkpoint_key,
     pack_key,
 )
-
-if TYPE_CHECKING:
-    from typing import Protocol
-else:
-    Protocol = object  # typing.Protocol slows down the import, and isinstance is not needed
 
 type Reader = Snapshot | WriteTransaction
 _pack: Final = LOG_CHECKPOINT.pack
@@ -83,7 +76,11 @@ def put_checkpoint(transaction: WriteTransaction, log_id: int, checkpoint: Check
 
 def load_checkpoint(reader: Reader, log_id: int) -> LogCheckpoint | None:
     """Load a log's checkpoint, or return None if it has none."""
-    value = reader.get(checkpoint_key(log_id, CheckpointKind.LOG))
+    return decode_checkpoint(reader.get(checkpoint_key(log_id, CheckpointKind.LOG)), log_id)
+
+
+def decode_checkpoint(value: bytes | None, log_id: int) -> LogCheckpoint | None:
+    """Decode a log's stored checkpoint, if it has one. Raises CorruptStoreError."""
     if value is None:
         return None
     if len(value) != LOG_CHECKPOINT.size or value[0] != CHECKPOINT_VERSION:

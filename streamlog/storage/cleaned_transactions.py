@@ -8,8 +8,6 @@
 Source: Kafka CleanedTransactionMetadata.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -27,18 +27,18 @@ Invariants:
     need both kinds. If a log cannot have followers, a commit marker is removed together with the last batch.
  6. A table's readers can lower the end of the cleanable range, and keep tombstones past their horizon
     (`cluster.holds`). If tombstones must expire in the held range too, it loses only the keys that they delete.
+ 7. A plan that removes the last record of a key, which is a tombstone, also records that (`removed_tombstones`).
 
 Sources: Kafka Cleaner, LogCleanerManager, CleanedTransactionMetadata; KIP-58 (min lag), KIP-354 (max lag),
 KIP-534 (delete horizon), KIP-98 (markers).
 Not implemented: merging small batches into larger ones; tombstones in legacy message formats.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import repeat
 from typing import Final, NamedTuple
+lazy from hashlib import blake2b
 
 import msgspec
 
@@ -69,6 +69,7 @@ from streamlog.storage.log import (
     put_extra,
     read,
 )
+lazy from streamlog.storage.removed_tombstones import RemovedTombstones, raise_removed
 
 MAP_ENTRY_BYTES: Final = 128
 """The size of an offset map entry: 33 to 50 bytes of key or digest, plus 30 to 100 of dict overhead."""
@@ -88,7 +89,7 @@ SAMPLE_BYTES_MAX: Final = 64 * 1024 * 1024
 RECHECK_MS: Final = 3_600_000
 """The time after which a pass is due again if it has kept a tombstone past its horizon."""
 _DIGEST_BYTES: Final = 16
-Keys = Sequence[bytes | None]
+type Keys = Sequence[bytes | None]
 
 
 class Dirtiness(msgspec.Struct, frozen=True, gc=False):
@@ -149,6 +150,8 @@ class CompactionWork(msgspec.Struct, frozen=True):
     """Returns the same bytes for the spellings of a key, if it can have several."""
     held_end_offset: int = 0
     """If this is after `end_offset`, the tombstones between the two expire, but other versions stay."""
+    stable_offset: int = 0
+    """The end of the committed records, among which a deleted key may have a row again. `aborted` reaches it."""
 
 
 class Replacement(msgspec.Struct, frozen=True, gc=False):
@@ -166,6 +169,8 @@ class CompactionPlan(msgspec.Struct, frozen=True, gc=False):
     replacements: tuple[Replacement, ...]
     end_offset: int = 0
     """The end of the dirty range. Readers that have an end need to know it (see `client.read_ends`)."""
+    tombstones_end_offset: int = 0
+    """The offset after the last tombstone that it removes while that is its key's last record."""
 
 
 # -- deciding whether to compact ---------------------------------------------------------------------
@@ -329,6 +334,9 @@ def save_cleaner_checkpoint(
     transaction: WriteTransaction, log_id: int, checkpoint: CleanerCheckpoint
 ) -> None:
     """Store the cleaner's checkpoint."""
+    raise_removed(
+        transaction, log_id, RemovedTombstones()
+    )  # without it, the log would seem to be of format 5
     version = CHECKPOINT_VERSION if checkpoint.paused is None else PAUSED_CLEANER_VERSION
     value = CLEANER_CHECKPOINT.pack(version, checkpoint.first_dirty_offset, checkpoint.next_delete_horizon_ms)
     if checkpoint.paused is not None:
@@ -368,6 +376,10 @@ class Compaction:
         """
         self._erased: dict[bytes | None, int] = {}
         """The offset of each key's last expired tombstone in the held range."""
+        self._removed: dict[bytes | None, int] = {}
+        """The key and offset of each tombstone that the next plan removes."""
+        self._later: dict[bytes | None, int] | None = None
+        """The offset of each key's last record after the cleaned range. It is built when a tombstone is removed."""
         self._last_kept_offset = -1
         self._with_data: set[int] = set()  # producers with a retained batch since their last marker
 
@@ -410,11 +422,11 @@ class Compaction:
                 if cleaned is not batch:
                     replacements.append(Replacement(batch.last_offset, batch.base_offset, batch.crc, cleaned))
                 if len(replacements) >= SLICE_REPLACEMENTS_MAX:
-                    yield CompactionPlan(tuple(replacements), self.cleaned_end_offset)
+                    yield self._plan(replacements, must_pause)
                     replacements.clear()
                 self._worked_on(batch)
             if replacements:
-                yield CompactionPlan(tuple(replacements), self.cleaned_end_offset)
+                yield self._plan(replacements, must_pause)
                 replacements.clear()
             next_offset = batches[-1].next_offset
             if next_offset < self.cleaned_end_offset and must_pause():
@@ -422,6 +434,14 @@ class Compaction:
                     self.cleaned_end_offset, next_offset, self.next_delete_horizon_ms, transactions.unfinished
                 )
                 return
+
+    def _plan(self, replacements: list[Replacement], must_pause: Callable[[], bool]) -> CompactionPlan:
+        if self._removed and self._later is None:
+            self._later = self._collect_later(must_pause)
+        later = self._later or {}
+        ends = [offset + 1 for key, offset in self._removed.items() if later.get(key, -1) <= offset]
+        self._removed.clear()
+        return CompactionPlan(tuple(replacements), self.cleaned_end_offset, max(ends, default=0))
 
     def _slices(self, start_offset: int, end_offset: int) -> Iterator[list[Batch]]:
         offset = start_offset
@@ -434,24 +454,41 @@ class Compaction:
             yield batches
             offset = batches[-1].next_offset
 
-    def _collect_latest(self) -> int:
-        """Build the offset map from the dirty range, and return the offset at which it ends."""
-        work = self.work
-        transactions = CleanedTransactions(work.aborted, work.first_dirty_offset)
-        latest = self._latest
-        for batches in self._slices(work.first_dirty_offset, work.end_offset):
+    def _committed(self, start_offset: int, end_offset: int) -> Iterator[Batch]:
+        """Yield the batches that have records, except markers and those of aborted transactions."""
+        transactions = CleanedTransactions(self.work.aborted, start_offset)
+        for batches in self._slices(start_offset, end_offset):
             for batch in batches:
                 if batch.is_control:
                     transactions.on_marker(batch)
-                    continue
-                if transactions.on_batch(batch) or not batch.record_count:
-                    continue
-                offsets = dict.fromkeys(self._fingerprints(batch.columns().keys), batch.base_offset)
-                if latest and self._overflows(offsets):
-                    return batch.base_offset
-                latest.update(offsets)
-                self._worked_on(batch)
-        return work.end_offset
+                elif not transactions.on_batch(batch) and batch.record_count:
+                    yield batch
+                    self._worked_on(batch)
+
+    def _collect_latest(self) -> int:
+        """Build the offset map from the dirty range, and return the offset at which it ends."""
+        latest = self._latest
+        for batch in self._committed(self.work.first_dirty_offset, self.work.end_offset):
+            offsets = dict.fromkeys(self._fingerprints(batch.columns().keys), batch.base_offset)
+            if latest and self._overflows(offsets):
+                return batch.base_offset
+            latest.update(offsets)
+        return self.work.end_offset
+
+    def _collect_later(self, must_pause: Callable[[], bool]) -> dict[bytes | None, int]:
+        """Return the last offset of each key after the cleaned range, as far as the memory and the time suffice.
+
+        If a key is left out, its tombstone counts as its last record. That may stop a reader, but misleads none.
+        """
+        later: dict[bytes | None, int] = {}
+        entries_max = self.work.map_bytes_max // MAP_ENTRY_BYTES - len(self._latest)
+        for batch in self._committed(self.cleaned_end_offset, self.work.stable_offset):
+            columns = batch.columns()
+            offsets = [batch.base_offset + delta for delta in columns.offsets]
+            later.update(zip(self._fingerprints(columns.keys), offsets, strict=True))
+            if len(later) >= entries_max or must_pause():
+                break
+        return later
 
     def _collect_erased(self) -> int:
         """Add the held range's expired tombstones to the offset map, and return the offset at which it ends."""
@@ -547,11 +584,14 @@ class Compaction:
     def _not_erased(self, batch: Batch) -> tuple[list[int], bool]:
         """Return the same as `_surviving`, for a batch in the held range."""
         columns = batch.columns()
-        kept = [
-            index
-            for index, key in enumerate(self._fingerprints(columns.keys))
-            if batch.base_offset + columns.offsets[index] > self._erased.get(key, -1)
-        ]
+        kept = []
+        for index, key in enumerate(self._fingerprints(columns.keys)):
+            offset = batch.base_offset + columns.offsets[index]
+            erased_offset = self._erased.get(key, -1)
+            if offset > erased_offset:
+                kept.append(index)
+            elif offset == erased_offset:
+                self._removed[key] = offset
         return kept, any(columns.values[index] is None for index in kept)
 
     def _surviving(self, batch: Batch, aborted: bool, past_horizon: bool) -> tuple[list[int], bool]:
@@ -578,6 +618,7 @@ class Compaction:
         if past_horizon:
             expired = self._expired(batch, columns, kept)
             kept = [index for index in kept if index not in expired]
+            self._removed |= {keys[index]: base_offset + columns.offsets[index] for index in expired}
         return kept, any(values[index] is None for index in kept)
 
     def _is_unneeded_commit(self, marker: Batch) -> bool:
@@ -610,6 +651,7 @@ def apply_compaction(transaction: WriteTransaction, log_id: int, plan: Compactio
     change_bytes = 0
     entries = EntryChanges(transaction, log_id)
     try:
+        raise_removed(transaction, log_id, RemovedTombstones(plan.tombstones_end_offset))
         cursor = transaction.cursor()
         for replacement in plan.replacements:
             key = pack_key(log_id, replacement.last_offset)
@@ -651,6 +693,4 @@ def _shortened(keys: Keys) -> list[bytes | None]:
 
 
 def _digest(key: bytes) -> bytes:
-    from hashlib import blake2b
-
     return blake2b(key, digest_size=_DIGEST_BYTES).digest() + b"#"

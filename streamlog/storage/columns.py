@@ -5,10 +5,9 @@
 A run of small batches becomes one part. The scan and its guarantees are those of `storage.records`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+lazy from collections.abc import Sequence
 
 from streamlog.columns import Columns, columns_of, joined, wants_values
 from streamlog.errors import CorruptRecordError
@@ -18,14 +17,10 @@ from streamlog.format.batch_header import CODEC_MASK
 from streamlog.format.compression import try_decompress
 from streamlog.storage.keys import BATCH_START
 from streamlog.storage.records import EXPANDED_BYTES_MAX, SINGLE_BYTES_MAX, Reading
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from streamlog.columns import Fields
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env_transactions import Cursor
-    from streamlog.storage.log import Reader
+lazy from streamlog.columns import Fields
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.env_transactions import Cursor
+lazy from streamlog.storage.log import Reader
 
 
 class FoundColumns(NamedTuple):

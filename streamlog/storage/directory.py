@@ -18,11 +18,11 @@ The directory's *owner* is the one process that has it open for writing.
 The owner also locks metadata/data.mdb, so there is no second owner even if LOCK is deleted.
 """
 
-from __future__ import annotations
-
 import os
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
+lazy from pathlib import Path
 
 from streamlog.errors import (
     ClosedError,
@@ -62,14 +62,9 @@ from streamlog.storage.owner_lock import acquire_lock, free_lock, guest_pids, he
 from streamlog.storage.ownership import GUESTS, LOCK_FILE, Owner, read_owner, write_owner
 from streamlog.storage.permissions import give_away, id_of_group, share_with_group
 from streamlog.storage.recovery import enter
+lazy from streamlog.storage.replayed_store import ReplayedStore
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from streamlog.storage.replayed_store import ReplayedStore
-
-    AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 LOCKS: Final = "locks"
 OWNER_SOCKET: Final = "OWNER"
@@ -264,8 +259,6 @@ class ClusterDirectory:
     @property
     def path(self) -> Path:
         """The directory as a Path. The library uses `location`, as importing pathlib takes milliseconds."""
-        from pathlib import Path
-
         return Path(self.location)
 
     @property

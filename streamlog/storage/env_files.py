@@ -1,29 +1,28 @@
 """Create, open and check the LMDB files of an environment. The invariants are in `env`."""
 
-from __future__ import annotations
-
 import errno
+import mmap
 import os
+import struct
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
+lazy from collections.abc import Callable
 
 import lmdb
+lazy from lmdb.verify import VerifyError, verify
 
 from streamlog.errors import CorruptStoreError, StorageError
 from streamlog.runtime import ThreadWaiter, platform
 from streamlog.storage import filesystem
 from streamlog.storage.filesystem import DATA_FILE, remove_files
+from streamlog.storage.journal_format import META, PAGE_HEADER_BYTES
 from streamlog.storage.lmdb_errors import are_spare_pages, named
 from streamlog.storage.lock_file import LockFileClaim, wait_for_initialization
 from streamlog.storage.map_size import DISK_BYTES_MIN
 from streamlog.storage.statistics import is_being_read
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.storage.private_mutexes import WriterClaim
-
+lazy from streamlog.storage import private_mutexes, reader_table, registered_store
+lazy from streamlog.storage.private_mutexes import WriterClaim
 
 Sync = Literal["full", "normal", "off"]
 NEW_DATA_FILE: Final = "data.mdb.new"
@@ -78,18 +77,13 @@ def open_with_readers(
     if read_only and not filesystem.can_register_reader(path):
         return opener(False)
     if HAS_PRIVATE_MUTEXES and not is_open_here(path):
-        from streamlog.storage import private_mutexes, registered_store
-
         if read_only:
             return registered_store.open_registered(path, opener, private_mutexes.MutexFreeTable)
         wait_for_initialization(path, until_unused=True)
         return opener(True)
-    if read_only and platform.IS_LINUX and not is_open_here(path):
-        from streamlog.storage import reader_table, registered_store
-
-        if reader_table.is_supported():
-            opener = partial(_open_when_free, path, opener, is_open_here)
-            return registered_store.open_registered(path, opener, reader_table.ReaderTable)
+    if read_only and platform.IS_LINUX and not is_open_here(path) and reader_table.is_supported():
+        opener = partial(_open_when_free, path, opener, is_open_here)
+        return registered_store.open_registered(path, opener, reader_table.ReaderTable)
     engine = _open_when_free(path, opener, is_open_here, True)
     # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
     if is_being_read(engine):
@@ -103,8 +97,6 @@ def claim_lock_file(
 ) -> LockFileClaim | WriterClaim | None:
     """Return the claim on the lock file that a process keeps while it has a store open. Raises StorageError."""
     if HAS_PRIVATE_MUTEXES and not read_only:
-        from streamlog.storage import private_mutexes
-
         return private_mutexes.WriterClaim(path, engine.info()["last_txnid"], engine.max_readers())
     return LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
 
@@ -177,11 +169,21 @@ def check_complete(path: str, file_bytes_expected: int) -> None:
 
 def verify_file(path: str | os.PathLike[str]) -> list[str]:
     """Walk the pages of an environment without LMDB and return the problems. There must be no writer."""
-    from lmdb.verify import VerifyError, verify
-
     try:
         problems: list[object] = verify(os.path.join(path, DATA_FILE), subdir=False)  # type: ignore[no-untyped-call]
         messages = [str(problem) for problem in problems]
         return [] if are_spare_pages(messages) else messages
     except (VerifyError, OSError) as error:
         return [str(error)]
+
+
+def map_commit_ids(path: str, page_bytes: int) -> memoryview:
+    """Return a live view of the transaction IDs in a store's two meta pages. The higher one is the latest commit's.
+
+    Reading it takes no system call and does not release the GIL. The mapping ends with the last reference to the view.
+    """
+    word_bytes = struct.calcsize("P")
+    with filesystem.translated(f"map {path}", path), open(os.path.join(path, DATA_FILE), "rb", 0) as file:
+        pages = mmap.mmap(file.fileno(), 2 * page_bytes, access=mmap.ACCESS_READ, trackfd=False)
+    last_field = (PAGE_HEADER_BYTES + META.size) // word_bytes - 1
+    return memoryview(pages).cast("P")[last_field :: page_bytes // word_bytes]

@@ -1,23 +1,19 @@
 """The read and write transactions of an environment. The invariants are in `env`."""
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 from itertools import chain
 from struct import error as struct_error
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import lmdb
 import msgspec
 
 from streamlog.errors import ClosedError
 from streamlog.runtime import platform
+lazy from streamlog.storage.env import Environment
 
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
-
-    Cursor = lmdb.Cursor[memoryview]
+type Cursor = lmdb.Cursor[memoryview]
 
 EngineError = (lmdb.Error, struct_error)  # struct_error: a corrupt key or value has the wrong length
 
@@ -25,7 +21,7 @@ EngineError = (lmdb.Error, struct_error)  # struct_error: a corrupt key or value
 class Snapshot(msgspec.Struct, gc=False, eq=False):
     """A read transaction, which sees the store as of one commit. Use it in a short `with` block."""
 
-    environment: Environment
+    environment: "Environment"
     transaction: Any  # lmdb.Transaction[memoryview]; declared as Any so that msgspec need not inspect it
     readers: deque[None] | None
 
@@ -73,7 +69,7 @@ _ENDED: Final = _Ended()
 class WriteTransaction(msgspec.Struct, gc=False, eq=False):
     """The write transaction. End it with `commit()` or `abort()`; after an error, only with `abort()`."""
 
-    environment: Environment
+    environment: "Environment"
     transaction: Any
     id: int
     changes: Any = None

@@ -7,8 +7,6 @@ until it has been rebuilt or written again.
 Source: Rebello and others, "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -10,8 +10,6 @@ Invariants:
 Source: flock(2).
 """
 
-from __future__ import annotations
-
 import os
 import weakref
 from contextlib import suppress

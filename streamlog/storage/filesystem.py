@@ -4,14 +4,14 @@ Sources: proc(5) "/proc/[pid]/mountinfo"; lmdb.h "Caveats" (never on a remote fi
 Not implemented: detection on macOS, where `file_system_type` returns None and nothing is rejected.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import shutil
+lazy from pathlib import Path
 
 from streamlog.errors import (
     DiskFullError,
@@ -24,10 +24,7 @@ from streamlog.errors import (
 from streamlog.runtime import platform
 from streamlog.runtime.prefork import stop_if_reloading
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 NETWORK_FILE_SYSTEMS: Final = frozenset(
     {
@@ -257,8 +254,6 @@ def remove_files(path: str, *names: str) -> None:
 
 
 def remove_tree(path: str) -> None:
-    import shutil
-
     temporary_directories.discard(path)
     shutil.rmtree(path, ignore_errors=True)
 

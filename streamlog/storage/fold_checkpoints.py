@@ -15,8 +15,6 @@ Invariants:
  2. The set that the head refers to is never written to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ Invariants:
     Once it has been created, both it and the directory survive a power loss.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 
@@ -19,7 +17,7 @@ from streamlog.storage.ownership import LOCK_FILE, read_text
 
 FORMAT_TEMP_FILE: Final = "FORMAT.new"
 FORMAT_MAGIC: Final = "streamlog-store"
-FORMAT_NUMBER: Final = 5
+FORMAT_NUMBER: Final = 6
 """The format that a writer gives a directory. Earlier ones only lack features, so they are read as they are."""
 
 

@@ -7,8 +7,6 @@ the guest's process, its release, its options, and the groups and transactional 
 Invariant: a file gets its name only after it is locked, so an unlocked file belongs to a guest that is gone.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Any

@@ -23,13 +23,11 @@ Sources: libmdbx's MDBX_SAFE_NOSYNC; SQLite's write-ahead log.
 `_native/journal.c` appends the entries that need no preparation.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -40,9 +38,7 @@ from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage import journal_format as layout
 from streamlog.storage.journal_format import RING_END, RING_START, Header, SteadyState, SteadyStore, Unclosed
 from streamlog.storage.partial_sync import sync_snapshot
-
-if TYPE_CHECKING:
-    from streamlog.storage.journal_format import Changes
+lazy from streamlog.storage.journal_format import Changes
 
 ENTRY_BYTES_MAX: Final = {"full": 256 * 1024, "normal": 4 * 1024 * 1024}
 """Above this size, writing a commit twice costs more than the syncs of a checkpoint."""

@@ -45,7 +45,7 @@ _MAIN_ROOT = 19
 _LAST_PAGE = 20
 _TRANSACTION_ID = 21
 
-Changes = list[bytes | None]
+type Changes = list[bytes | None]
 """Alternating keys and values. A value of None deletes the key."""
 
 

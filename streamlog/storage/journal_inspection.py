@@ -10,8 +10,6 @@ damage only if there is evidence that the missing part had been synced:
     the UNCLOSED file           the stores need a journal, with this id and at least this steady state
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from struct import error as struct_error

@@ -4,8 +4,6 @@ Event stores and topics with `index=true` have separate indexes, which differ on
 store's index has no slots for the spellings of a key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, repeat
@@ -137,14 +135,14 @@ class EntryChanges:
     def __init__(self, transaction: WriteTransaction, log_id: int) -> None:
         self._transaction = transaction
         self._log_id = log_id
-        self._indexed_end = LOOKUP_INDEX.end(transaction, log_id)
+        self.indexed_end = LOOKUP_INDEX.end(transaction, log_id)
         self._removed: set[bytes] = set()
         self._added: dict[bytes, bytes] = {}
         self._has_failed = False
 
     def note(self, last_offset: int, stored: memoryview, replacement: Batch | None = None) -> None:
         """Note a stored batch before it is deleted or replaced."""
-        if last_offset >= self._indexed_end:
+        if last_offset >= self.indexed_end:
             return
         try:
             slots = LOOKUP_INDEX.slots_of(parse_batch(stored, position=BATCH_START))

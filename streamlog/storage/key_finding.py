@@ -8,11 +8,9 @@ forms (see `key_slots`) in which it can compute the slots of a key. A key of any
 equal any key, so every search returns it, and the reader compares it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from heapq import merge
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -21,10 +19,8 @@ from streamlog.storage.key_entries import LOOKUP_INDEX
 from streamlog.storage.key_reading import IndexReader, is_transactional
 from streamlog.storage.key_slots import FORM_SLOTS, NO_KEY_SLOT, KeyForm, slot_of
 from streamlog.storage.keys import INDEX_KEY, KEY
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
-    from streamlog.storage.log import Reader
+lazy from streamlog.record import Record
+lazy from streamlog.storage.log import Reader
 
 STRAYS_MAX: Final = 256
 """The number of entries of strays in a log, above which a search gives up."""
@@ -64,7 +60,12 @@ class KeyFinder(IndexReader):
     @property
     def is_complete(self) -> bool:
         """Whether every readable batch is in the index. The other methods would scan the rest for each slot."""
-        return max(self._indexed_end, self._start_offset) >= self._high_watermark
+        return max(self.indexed_end, self._start_offset) >= self._high_watermark
+
+    def stop_at(self, high_watermark: int) -> None:
+        """Ignore the records from an earlier high watermark on."""
+        self._high_watermark = high_watermark
+        self._stable_offset = min(self._stable_offset, high_watermark)
 
     def has_keyless_records(self) -> bool:
         """Return whether any record may lack a key."""

@@ -14,12 +14,9 @@ Invariants:
     batch. In an event store, truncation only lowers the indexed end.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from streamlog.errors import CorruptStoreError
 from streamlog.format.batch import parse_batch
@@ -27,14 +24,12 @@ from streamlog.storage import log
 from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.key_entries import KEY_INDEXES, LOOKUP_INDEX, UNREADABLE, KeyIndex, is_spent_marker
 from streamlog.storage.keys import BATCH_START, INDEX_KEY, pack_key
-
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
-    from streamlog.storage.env_transactions import WriteTransaction
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.env_transactions import WriteTransaction
 
 SLICE_OFFSETS = 4096
 """The number of offsets that are indexed, verified or removed per transaction. Tests lower it."""
-Problem = tuple[int, str]
+type Problem = tuple[int, str]
 """The last offset of a batch, or -1, and a description."""
 
 

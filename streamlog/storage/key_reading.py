@@ -8,8 +8,6 @@ of the same key. A key's history therefore only ever grows at its end. The copy 
 group is no part of that history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 
@@ -27,7 +25,7 @@ from streamlog.storage.log import Reader, corrupt, iterate_values
 _ATTRIBUTES_LOW: Final = BATCH_START + 22
 _NO_LOCATIONS: Final = memoryview(b"")
 
-_Candidate = tuple[int, memoryview, memoryview]
+type _Candidate = tuple[int, memoryview, memoryview]
 """A batch's last offset, its stored value, and the locations in its entry."""
 
 
@@ -42,7 +40,7 @@ class IndexReader:
     Its methods raise CorruptRecordError, with `log_id` and `last_offset`.
     """
 
-    __slots__ = ("_index", "_indexed_end", "_log_id", "_partition", "_reader", "_topic")
+    __slots__ = ("_index", "indexed_end", "_log_id", "_partition", "_reader", "_topic")
 
     def __init__(self, reader: Reader, index: KeyIndex, log_id: int, topic: str, partition: int) -> None:
         self._reader = reader
@@ -50,7 +48,7 @@ class IndexReader:
         self._topic = topic
         self._partition = partition
         self._index = index
-        self._indexed_end = index.end(reader, log_id)
+        self.indexed_end = index.stored_end(reader, log_id) or 0
 
     def _records(
         self, wanted: bytes | int, last_offset: int, stored: memoryview, locations: memoryview
@@ -105,7 +103,7 @@ class IndexReader:
         """Yield the batches that may have records of a slot in [start_offset, end_offset), oldest first."""
         log_id = self._log_id
         number = self._index.base + slot
-        indexed = self._indexed_end
+        indexed = self.indexed_end
         cursor = self._reader.cursor()
         get = self._reader.transaction.get
         if start_offset < indexed and cursor.set_range(INDEX_KEY.pack(log_id, number, start_offset)):
@@ -127,15 +125,14 @@ class IndexReader:
         """Yield the batches of `_ascending` that end before `end_offset`, newest first."""
         log_id = self._log_id
         number = self._index.base + slot
-        indexed = self._indexed_end
+        indexed = self.indexed_end
         if indexed < end_offset:
             for key, stored in self._before(
                 pack_key(log_id, max(start_offset, indexed)), pack_key(log_id, end_offset)
             ):
                 yield unpack_key(key)[1], stored, _NO_LOCATIONS
-        first, end = (
-            INDEX_KEY.pack(log_id, number, offset) for offset in (start_offset, min(indexed, end_offset))
-        )
+        first = INDEX_KEY.pack(log_id, number, start_offset)
+        end = INDEX_KEY.pack(log_id, number, min(indexed, end_offset))
         for key, locations in self._before(first, end):
             last_offset = INDEX_KEY.unpack(key)[2]
             if (stored := self._reader.transaction.get(pack_key(log_id, last_offset))) is not None:
@@ -160,6 +157,10 @@ class KeyReader(IndexReader):
     ) -> None:
         super().__init__(reader, EVENT_INDEX, log_id, topic, partition)
         self._keeps_copies = keeps_copies
+
+    def of_partition(self, log_id: int, partition: int) -> KeyReader:
+        """Return a reader of another partition of the topic, whose log is in the same snapshot."""
+        return KeyReader(self._reader, log_id, self._topic, partition, keeps_copies=self._keeps_copies)
 
     def read(self, key: bytes, start_offset: int, end_offset: int) -> tuple[list[Record], bool]:
         """Return a key's records in [start_offset, end_offset), and whether an open transaction ended the read.

@@ -9,8 +9,6 @@ integer or UUID share a checksum, and the slots of one form are adjacent. A read
 spellings of a key, and also list the keys of the forms that it has no rule for (see `key_finding`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from enum import IntEnum
@@ -59,7 +57,7 @@ _NUMBER_BYTES: Final = b'0123456789abcdefABCDEF+- "{}urn:i'
 """All bytes that the spelling of an integer or a UUID can have, outside the name of a field."""
 _DIGITS_MAX: Final = 19
 _OPENING: Final = (b'"', b"{")
-_Matcher = Callable[[bytes], "re.Match[bytes] | None"]
+type _Matcher = Callable[[bytes], "re.Match[bytes] | None"]
 
 
 def slot_in(form: KeyForm, plain: bytes) -> int:

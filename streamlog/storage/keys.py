@@ -16,9 +16,8 @@
    docs/internals/storage-format.md reproduces them.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 
@@ -75,6 +74,14 @@ CLEANER_CHECKPOINT_LAYOUT: Final = (
         "earliest time at which a tombstone or marker below that offset may be removed; -1 = none",
     ),
 )
+REMOVED_TOMBSTONES_LAYOUT: Final = (
+    Field(
+        "end_offset",
+        "q",
+        "offset after the last tombstone that was removed while it was its key's last record",
+    ),
+    Field("estimated_end_offset", "q", "upper bound on that offset for the removals before format 6"),
+)
 
 ABORTED_TRANSACTION_LAYOUT: Final = (
     Field("producer_id", "q", "ID of the transaction's producer"),
@@ -119,8 +126,8 @@ def layout_struct(layout: tuple[Field, ...]) -> Struct:
 class CheckpointKind(IntEnum):
     """The kinds of checkpoint, stored at 2**63 + kind. The numbers are on disk, so never change them.
 
-    Checkpoints are caches, and deleting one only costs time. The exception is a log whose batches have all
-    been deleted: only its LOG checkpoint records where it ends.
+    Checkpoints are caches, and deleting one only costs time. The exceptions are REMOVED_TOMBSTONES, and a
+    log whose batches have all been deleted: only its LOG checkpoint records where it ends.
     """
 
     LOG = 0  # LOG_CHECKPOINT_LAYOUT
@@ -133,6 +140,7 @@ class CheckpointKind(IntEnum):
     KEY_INDEX = 7  # INDEXED_END: the offset below which the batches are in the key index (`key_index`)
     LOOKUP_INDEX = 8  # INDEXED_END: the same for the index of a topic with `index=true`
     COMPACTED_END = 9  # INDEXED_END: compaction has removed records only in favor of those below this offset
+    REMOVED_TOMBSTONES = 10  # REMOVED_TOMBSTONES_LAYOUT
 
 
 FOLD_PIECES: Final = 1 << 16
@@ -169,6 +177,7 @@ KEY: Final = layout_struct(KEY_LAYOUT)
 BATCH_VALUE_PREFIX: Final = layout_struct(BATCH_VALUE_LAYOUT)
 LOG_CHECKPOINT: Final = layout_struct(LOG_CHECKPOINT_LAYOUT)
 CLEANER_CHECKPOINT: Final = layout_struct(CLEANER_CHECKPOINT_LAYOUT)
+REMOVED_TOMBSTONES: Final = layout_struct(REMOVED_TOMBSTONES_LAYOUT)
 FOLD_HEAD: Final = layout_struct(FOLD_HEAD_LAYOUT)
 ABORTED_TRANSACTION: Final = layout_struct(ABORTED_TRANSACTION_LAYOUT)
 INDEX_KEY: Final = layout_struct(INDEX_KEY_LAYOUT)
@@ -182,6 +191,7 @@ unpack_key: Final = KEY.unpack_from  # also accepts the longer keys of a key ind
 unpack_running_max: Final = BATCH_VALUE_PREFIX.unpack_from
 
 
+@lru_cache(4096)
 def checkpoint_key(log_id: int, kind: int) -> bytes:
     """Return the key of one of a log's checkpoints."""
     return pack_key(log_id, CHECKPOINT_BASE + kind)

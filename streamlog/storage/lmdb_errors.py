@@ -5,14 +5,13 @@ LMDB's exception classes are recognized by name, so that `env` remains the only 
 Sources: lmdb.h "Return Codes".
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import Counter
 from struct import calcsize, pack
 from struct import error as struct_error
 from typing import Any, Final
+lazy import re
 
 from streamlog.errors import (
     ClosedError,
@@ -170,8 +169,6 @@ def are_spare_pages(problems: list[str]) -> bool:
     If a transaction writes a large value and replaces it with a smaller one, LMDB keeps all of its pages. That
     is valid, but `lmdb.verify` reports the value, its tree's page count and a leak. All three must agree.
     """
-    import re
-
     in_values: Counter[str] = Counter()
     in_trees: Counter[str] = Counter()
     leaked = 0

@@ -3,8 +3,6 @@
 LMDB leaves the file sparse. On a full disk, a write to a mapped page without a block kills the process with SIGBUS.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -25,11 +25,9 @@ Sources: KIP-74 (the first batch is always returned), KIP-101 (truncation), KIP-
 Not implemented: segments and index files, because LMDB's tree is the index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -45,7 +43,6 @@ from streamlog.storage.checkpoints import load_compacted_end, put_compacted_end
 from streamlog.storage.checkpoints import put_checkpoint as put_checkpoint
 from streamlog.storage.checkpoints import put_extra as put_extra
 from streamlog.storage.env_transactions import EngineError, WriteTransaction
-from streamlog.storage.key_entries import KEY_INDEXES, EntryChanges
 from streamlog.storage.keys import (
     BATCH_START,
     BATCH_VALUE_PREFIX,
@@ -61,9 +58,9 @@ from streamlog.storage.keys import (
     unpack_key,
     unpack_running_max,
 )
-
-if TYPE_CHECKING:
-    from streamlog.storage.env_transactions import Cursor
+lazy from streamlog.storage.env_transactions import Cursor
+lazy from streamlog.storage.key_entries import KEY_INDEXES, EntryChanges
+lazy from streamlog.storage.removed_tombstones import lower_removed
 
 # Packs everything before a stored batch's payload in one call: the running maximum and the header prefix.
 _pack_head: Final = Struct(
@@ -424,6 +421,7 @@ def truncate_tail(
         else:
             end_offset = 0 if is_corrupt else end_offset
         _lower_cleaner_checkpoint(transaction, log_id, end_offset)
+        lower_removed(transaction, log_id, end_offset)
         entries.apply()
         for index in KEY_INDEXES:
             if index.end(transaction, log_id) > end_offset:

@@ -7,12 +7,11 @@ copying the file writes all its zeros. So the map is smaller there, and closing 
 Sources: `mdb_env_map` in LMDB 0.9; py-lmdb's `win32-sparse-file.patch`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
+lazy from mmap import ACCESS_READ, mmap
 
 from streamlog.runtime import platform
 from streamlog.runtime.address_space import address_space_limit
@@ -37,8 +36,6 @@ def candidates(
     """Yield the sizes to try while the block maps the store in `path`, largest first. Raises StorageError."""
     file = os.path.join(path, DATA_FILE)
     if platform.IS_WINDOWS and read_only:
-        from mmap import ACCESS_READ, mmap
-
         # This map keeps a closing writer from trimming the file before LMDB has its own.
         with filesystem.translated(f"map {file}", path), open(file, "rb", buffering=0) as opened:
             guard = mmap(opened.fileno(), 0, access=ACCESS_READ)

@@ -1,9 +1,8 @@
 """The temporary directories of ":memory:" clusters, and the removal of those that killed processes left."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
+lazy from tempfile import gettempdir, mkdtemp
 
 from streamlog.errors import StorageError
 from streamlog.runtime import platform
@@ -48,8 +47,6 @@ def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> C
 
 def create_temporary(base: str, label: str) -> str:
     """Create a directory in which nothing is synced, and which `sweep_memory` removes unless it is locked."""
-    from tempfile import mkdtemp
-
     path = mkdtemp(label and f"-{label}", f"{MEMORY_PREFIX}{platform.user_id()}-{os.getpid()}-", base)
     temporary_directories.add(path)
     return path
@@ -92,6 +89,4 @@ def _memory_base(shared_memory: str) -> str:
     free = free_bytes(shared_memory)
     if free is not None and free >= MEMORY_BYTES_MIN and os.access(shared_memory, os.W_OK | os.X_OK):
         return shared_memory
-    from tempfile import gettempdir
-
     return gettempdir()

@@ -8,12 +8,10 @@ Invariants:
 Source: flock(2).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors import ClusterLockedError
 from streamlog.runtime import platform
@@ -22,9 +20,8 @@ from streamlog.runtime.hooks import forks
 from streamlog.storage.filesystem import FILE_MODE, failed
 from streamlog.storage.lmdb_errors import is_inherited
 from streamlog.storage.ownership import GUESTS, LOCK_FILE, pid_namespace, read_owner, write_owner
-
-if TYPE_CHECKING:
-    from streamlog.storage.directory import ClusterDirectory
+lazy from streamlog.storage.directory import ClusterDirectory
+lazy from streamlog.storage.guests import live_guests
 
 _LOCK_ATTEMPTS_MAX: Final = 20
 """A process that checks for an owner may briefly hold the lock (see `ownership`), so locking is retried."""
@@ -88,8 +85,6 @@ def guest_pids(path: str) -> list[int | None]:
     """Return the pids of the processes that are guests of the directory."""
     if not os.path.exists(os.path.join(path, GUESTS)):
         return []
-    from streamlog.storage.guests import live_guests
-
     return [guest.pid for guest in live_guests(path)]
 
 

@@ -10,18 +10,15 @@ cases: the process named in LOCK is in another pid namespace and its lock is not
 Sources: proc(5) "/proc/locks"; pid_namespaces(7); flock(2).
 """
 
-from __future__ import annotations
-
 import os
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.runtime import platform
 
-if TYPE_CHECKING:
-    AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 LOCK_FILE: Final = "LOCK"
 GUESTS: Final = "guests"

@@ -3,8 +3,6 @@
 Source: the layouts of MDB_page, MDB_node and MDB_db in mdb.c of LMDB 0.9.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from struct import Struct
 from struct import error as struct_error

@@ -4,8 +4,6 @@ The journal's pin keeps LMDB from reusing replaced pages, so after many small co
 no longer needed. Writing them would delay the journal's syncs. See docs/internals/journal.md.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -4,8 +4,6 @@ Files are created private, and `give_away` corrects them afterwards. A directory
 may write it and its FORMAT file, so every process can tell, whatever its options are.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable

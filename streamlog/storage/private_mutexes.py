@@ -14,8 +14,6 @@ Invariants:
 Source: mdb.c of LMDB 0.9 (mdb_env_setup_locks, mdb_txn_renew0, mdb_find_oldest).
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -16,8 +16,6 @@ Source: mdb.c of LMDB 0.9 (MDB_txninfo, MDB_reader, mdb_env_setup_locks, mdb_txn
 This is for 64-bit Linux. See `private_mutexes` for macOS. Elsewhere, readers use LMDB's locking.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os
@@ -26,6 +24,7 @@ from collections.abc import Callable
 from functools import cache
 from struct import Struct
 from typing import Any, Final, NoReturn
+lazy import ctypes
 
 from streamlog.errors import ClosedError, ReadersFullError, StorageError
 from streamlog.runtime import SystemRandom, new_process_lock, platform
@@ -52,8 +51,6 @@ def is_supported() -> bool:
 
 @cache
 def _libc() -> Any:
-    import ctypes
-
     return ctypes.PyDLL(None)  # its calls keep the GIL, so the mutex is not held while waiting for it
 
 
@@ -165,8 +162,6 @@ class ReaderTable:
 
     def take_slot(self) -> int:
         """Return a new slot. Raises ReadersFullError, or StreamlogTimeoutError if a process is stopped."""
-        import ctypes
-
         mutex = ctypes.byref(ctypes.c_char.from_buffer(self._words[:], len(HEADER)))
         taken: list[int] = []
 

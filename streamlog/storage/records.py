@@ -20,11 +20,10 @@ decode. The Python code continues from there, and tries the extension again with
 `add_run` and `add_natively`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable, Sequence
 
 from streamlog._native import speedups
 from streamlog.errors import CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError
@@ -35,12 +34,8 @@ from streamlog.record import Record
 from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.keys import BATCH_START, pack_key, unpack_key
 from streamlog.storage.log import Reader, corrupt
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env_transactions import Cursor
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.env_transactions import Cursor
 
 _ATTRIBUTES_LOW: Final = BATCH_START + 22
 _CONTROL: Final = 0x20

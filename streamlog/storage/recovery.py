@@ -14,13 +14,11 @@ Invariants:
  4. After a failed sync, the page cache does not show what is on disk, so only recovery can continue.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -31,15 +29,13 @@ from streamlog.storage import failed_syncs, filesystem, replacement
 from streamlog.storage import journal_format as layout
 from streamlog.storage.env import Environment
 from streamlog.storage.filesystem import DATA_FILE, FORMAT_FILE, METADATA
-from streamlog.storage.journal import Journal
 from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, Header, SteadyState, SteadyStore
 from streamlog.storage.journal_inspection import Inspection, Replay, commits_since, inspect, read_newest_meta
 from streamlog.storage.ownership import lock_holder
 from streamlog.storage.stopped_processes import wait_for_process
-
-if TYPE_CHECKING:
-    from streamlog.runtime import Runtime
-    from streamlog.storage.replayed_store import ReplayedStore
+lazy from streamlog.runtime import Runtime
+lazy from streamlog.storage.journal import Journal
+lazy from streamlog.storage.replayed_store import ReplayedStore
 
 _CLEAN: Final = SteadyState(0, RING_START, 0, [])
 
@@ -48,7 +44,7 @@ class Presence(msgspec.Struct):
     """A process's registration as a user of a directory."""
 
     descriptor: int
-    replayed: dict[str, ReplayedStore] = {}
+    replayed: "dict[str, ReplayedStore]" = {}
     """For a reader of a directory that needs recovery, the stores as it would leave them, by folder."""
 
     def end(self) -> None:
@@ -129,7 +125,8 @@ def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
             state = _CLEAN
             try:
                 if os.fstat(descriptor).st_size > RING_START:
-                    os.ftruncate(descriptor, 0)  # old entries would refer to later steady states
+                    # Old entries would refer to later steady states. Readers have mapped the start of the file.
+                    os.ftruncate(descriptor, RING_START)
                 layout.write_all(descriptor, bytes(RING_START), 0)
             except OSError:
                 os.unlink(path)  # a full directory can be opened only if it has no journal or a whole one
@@ -170,8 +167,6 @@ def _replay_in_memory(stack: ExitStack, found: Inspection) -> dict[str, Replayed
     found.check()
     if not found.needs_recovery:
         return {}
-    from streamlog.storage.replayed_store import ReplayedStore
-
     stores = {}
     for name in filesystem.store_names(found.location):
         file = os.path.join(found.location, name, DATA_FILE)

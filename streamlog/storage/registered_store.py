@@ -6,8 +6,6 @@ Invariants:
     commit's first page is readable before it has been synced.
 """
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Callable

@@ -8,12 +8,11 @@ next owner deletes the partial copy, and if it is killed after it, the next owne
 Invariant: REPLACEMENT keeps a folder for each new store until the end, so `finish` can be repeated.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
+lazy from shutil import rmtree
 
 from streamlog.errors import StorageError
 from streamlog.runtime import platform
@@ -122,6 +121,4 @@ def _move_streams(location: str, complete: str) -> None:
 
 def _remove_tree(path: str) -> None:
     if os.path.exists(path):
-        from shutil import rmtree
-
         rmtree(path)

@@ -7,8 +7,6 @@ It takes no lock, so an owner can arrive at any time. An owner changes the file'
 a page of the snapshot. They are therefore checked after every read, and ClosedError makes the reader start again.
 """
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping
@@ -100,6 +98,7 @@ class ReplayedStore:
     close = abort
 
     def info(self) -> dict[str, int]:
+        self.check_current()  # the last ID never changes, although an owner may have committed since
         size = self._file_bytes
         return {"last_txnid": self._id, "last_pgno": size // self._page_bytes - 1, "map_size": size}
 

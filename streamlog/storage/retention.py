@@ -12,8 +12,6 @@ Source: Kafka UnifiedLog.deleteOldSegments, applied to batches instead of segmen
 Not implemented: deleting part of a batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

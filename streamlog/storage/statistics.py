@@ -1,15 +1,12 @@
 """Statistics of an LMDB environment: its size, its limits and its readers."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
+lazy from streamlog.storage.env import Environment
 
 PIDS_MAX: Final = 1 << 22
 """Linux's limit. A `ReaderTable` adds a multiple of this to a pid."""

@@ -1,7 +1,5 @@
 """Waiting for a lock that another process holds briefly, unless a signal or a debugger has stopped it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,12 +7,9 @@ Each copy has the timelines of its original, followed by a new one. A directory 
 `backup` or `restore` has no such file. Modeled on PostgreSQL's timeline history files.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,9 +24,7 @@ from streamlog.storage.filesystem import (
     sync_file,
     translated,
 )
-
-if TYPE_CHECKING:
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.storage.env_transactions import Snapshot
 
 
 class Timeline(msgspec.Struct, frozen=True):

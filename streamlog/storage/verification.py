@@ -14,8 +14,6 @@ gaps, and its batches' timestamps may be lower than the running maximum. A log c
 a cleaner checkpoint or the caller lists it in `compacted`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from itertools import pairwise
 from typing import Final
@@ -129,7 +127,7 @@ class Dumped(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-OnBytes = Callable[[str, int], object]
+type OnBytes = Callable[[str, int], object]
 """A callback run between slices, with the environment's name and the bytes checked since the last call."""
 
 

@@ -8,7 +8,6 @@ the checks and upgrades before a start. SQL imports only `for_sql/`. The package
 application runs on an embedded cluster and on Apache Kafka.
 """
 
-from streamlog.streams.app import Streams
 from streamlog.streams.rows.expressions import Expression, col
 from streamlog.streams.rows.windows import hopping, tumbling
 from streamlog.streams.steps.aggregates import (
@@ -28,8 +27,9 @@ from streamlog.streams.steps.aggregates import (
     sum_,
 )
 from streamlog.streams.steps.sessions import session, sliding
-from streamlog.streams.stream import Stream
-from streamlog.streams.table import Table
+lazy from streamlog.streams.app import Streams
+lazy from streamlog.streams.stream import Stream
+lazy from streamlog.streams.table import Table
 
 __all__ = [
     "Aggregate",

@@ -1,10 +1,10 @@
 """`Streams`, the public class that defines and runs a stream processing application."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from os import PathLike, fspath
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
+from typing import Any, Literal, NoReturn, overload
+lazy import asyncio
+lazy from collections.abc import Callable
 
 from streamlog.backends.connecting import connect_or_join, deferred_directory
 from streamlog.client.cluster.cluster import Cluster
@@ -17,6 +17,7 @@ from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import is_main_thread
+from streamlog.streams import table as tables  # `Streams.Table` is a hint, which would hide that class
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options
 from streamlog.streams.rows.aliases import SuggestsNames
@@ -26,23 +27,21 @@ from streamlog.streams.rows.topology import StoreSpec
 from streamlog.streams.running.runnable import RunnableProgram
 from streamlog.streams.steps.source import source
 from streamlog.streams.stream import Stream
-from streamlog.streams.table import Table
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.report import Report
-    from streamlog.client.serde import Serde
-    from streamlog.streams.deployment.findings import Plan
-    from streamlog.streams.running.background import ContextRun
-    from streamlog.streams.running.description import Description
-    from streamlog.streams.running.engine import Engine
-    from streamlog.streams.running.views import StoreView
-    from streamlog.streams.steps.joins.global_table import GlobalTable
-
-
-K = TypeVar("K")
-V = TypeVar("V")
+lazy from streamlog.client.report import Report
+lazy from streamlog.client.serde import Serde
+lazy from streamlog.streams.deployment.findings import Plan
+lazy from streamlog.streams.running.background import ContextRun, reporting_failure
+lazy from streamlog.streams.running.description import Description, describe
+lazy from streamlog.streams.running.engine import Engine
+lazy from streamlog.streams.running.main_loop import run, run_feeding_queries
+lazy from streamlog.streams.running.pending_edits import start_edited
+lazy from streamlog.streams.running.planning import deployment_of
+lazy from streamlog.streams.running.reset import accept_finding, check_include_late, check_no_loss, reset
+lazy from streamlog.streams.running.views import StoreView
+lazy from streamlog.streams.steps.equal_keys import table_identities, with_equal_keys
+lazy from streamlog.streams.steps.joins.global_table import GlobalTable
+lazy from streamlog.streams.steps.materialize import kept
+lazy from streamlog.streams.steps.processor import every
 
 
 class Streams(SuggestsNames):
@@ -169,11 +168,11 @@ class Streams(SuggestsNames):
     # -- sources ---------------------------------------------------------------------------------------------
 
     @overload
-    def stream(
+    def stream[K, V](
         self, topic: Handle[K, V], *, timestamp: Selector | None = None, max_ahead: object = None
     ) -> Stream[K, V]: ...
     @overload
-    def stream(
+    def stream[V](
         self,
         topic: str | Handle,
         *,
@@ -183,7 +182,7 @@ class Streams(SuggestsNames):
         max_ahead: object = None,
     ) -> Stream[Any, V]: ...
     @overload
-    def stream(
+    def stream[V](
         self,
         topic: str | Handle,
         *,
@@ -260,11 +259,11 @@ class Streams(SuggestsNames):
         return stream
 
     @overload
-    def table(
+    def table[K, V](
         self, topic: Handle[K, V | None], *, store: str | None = None, versioned: bool | None = None
-    ) -> Table[K, V]: ...
+    ) -> tables.Table[K, V]: ...
     @overload
-    def table(
+    def table[V](
         self,
         topic: str | Handle,
         *,
@@ -272,9 +271,9 @@ class Streams(SuggestsNames):
         key: object = None,
         store: str | None = None,
         versioned: bool | None = None,
-    ) -> Table[Any, V]: ...
+    ) -> tables.Table[Any, V]: ...
     @overload
-    def table(
+    def table[V](
         self,
         topic: str | Handle,
         *,
@@ -282,7 +281,7 @@ class Streams(SuggestsNames):
         key: object = None,
         store: str | None = None,
         versioned: bool | None = None,
-    ) -> Table[Any, V]: ...
+    ) -> tables.Table[Any, V]: ...
     @overload
     def table(
         self,
@@ -292,7 +291,7 @@ class Streams(SuggestsNames):
         key: object = None,
         store: str | None = None,
         versioned: bool | None = None,
-    ) -> Table[Any, str]: ...
+    ) -> tables.Table[Any, str]: ...
     @overload
     def table(
         self,
@@ -302,7 +301,7 @@ class Streams(SuggestsNames):
         key: object = None,
         store: str | None = None,
         versioned: bool | None = None,
-    ) -> Table[Any, Any]: ...
+    ) -> tables.Table[Any, Any]: ...
     def table(
         self,
         topic: str | Handle,
@@ -312,7 +311,7 @@ class Streams(SuggestsNames):
         store: str | None = None,
         versioned: bool | None = None,
         **others: NoReturn,
-    ) -> Table[Any, Any]:
+    ) -> tables.Table[Any, Any]:
         """Read a topic as a table that holds the latest value of each key.
 
         A record without a value deletes its key.
@@ -332,8 +331,6 @@ class Streams(SuggestsNames):
         Raises:
             ConfigError: An argument is invalid, or the application is running.
         """
-        from streamlog.streams.steps.materialize import kept
-
         if others:
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
@@ -343,9 +340,16 @@ class Streams(SuggestsNames):
         program = self.program
         format, key_format = program.input_formats(topic, key, value)
         topic = name_of(topic)
-        spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, key_format, None))
-        node = program.add(kept(read, spec, "table"))
+        if identify := table_identities(program, topic, store or topic, key_format):
+            program.table_topics.add(topic)
+            table = with_equal_keys(program.stream(read, key_format, format), identify).to_table(
+                store or topic
+            )
+            node, key_format = table.node, table.key_format
+        else:
+            spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
+            node = program.add(kept(read, spec, "table"))
         if versioned is not None:
             program.versioned_tables[node] = versioned
         return program.table(node, key_format, format)
@@ -375,8 +379,6 @@ class Streams(SuggestsNames):
         Raises:
             ConfigError: An argument is invalid, or the application is running.
         """
-        from streamlog.streams.steps.joins.global_table import GlobalTable
-
         if others:
             raise unknown_argument(Streams.global_table, others)
         _check_topic(topic)
@@ -406,8 +408,6 @@ class Streams(SuggestsNames):
         """
 
         def decorate(function: Callable[..., Any]) -> Stream[Any, Any]:
-            from streamlog.streams.steps.processor import every
-
             return every(self.program, interval, store, time, function)
 
         return decorate
@@ -434,9 +434,6 @@ class Streams(SuggestsNames):
             KeyboardInterrupt: Ctrl-C stopped a run with `stop_at_end`, which has committed its last batch.
             SystemExit: SIGTERM did so, with the status 143, or either signal did in another thread.
         """
-        from streamlog.streams.running.background import reporting_failure
-        from streamlog.streams.running.main_loop import run, run_feeding_queries
-
         with nullcontext() if is_main_thread() else reporting_failure(self.program):
             run_feeding_queries(self.program, stop_at_end)
             raise_signal = run(self.program, stop_at_end)
@@ -485,8 +482,6 @@ class Streams(SuggestsNames):
                 print(plan)
             ```
         """
-        from streamlog.streams.running.planning import deployment_of
-
         engine = self.program.run.engine
         return deployment_of(
             self.program, self.program.cluster, None if engine is None else engine.plans
@@ -506,8 +501,6 @@ class Streams(SuggestsNames):
             IllegalStateError: The application is running, in this process or another.
             ConfigError: There is no such finding, or it cannot be accepted.
         """
-        from streamlog.streams.running.reset import accept_finding
-
         accept_finding(self.program, name, was)
 
     def reset(self, store: str = OMITTED, *, publish: bool = True, include_late: bool | None = None) -> None:
@@ -531,8 +524,6 @@ class Streams(SuggestsNames):
             TopologyChangedError: The store cannot be rebuilt, because input has been deleted, timers change it or
                 its lookups find no rows; or a full reset would delete results whose input has been deleted.
         """
-        from streamlog.streams.running.reset import check_include_late, check_no_loss, reset
-
         chosen = selection("store", store)
         check_include_late(chosen, include_late)
         if chosen is None:
@@ -545,8 +536,6 @@ class Streams(SuggestsNames):
         Returns:
             The description, a string. Its `svg` attribute is a diagram.
         """
-        from streamlog.streams.running.description import describe
-
         return describe(self.program)
 
     def store(self, name: str) -> StoreView:
@@ -566,8 +555,6 @@ class Streams(SuggestsNames):
         """
         if name in self._views:  # a view is shared because it holds the replicas
             return self._views[name]
-        from streamlog.streams.running.views import StoreView
-
         program = self.program
         specs = {name: spec for name, (spec, _) in program.topology.stores.items()}
         global_specs = {table.spec.name: table.spec for table in program.global_tables}
@@ -584,8 +571,6 @@ class Streams(SuggestsNames):
 
     def __enter__(self) -> Streams:
         """Start the application in a background thread."""
-        from streamlog.streams.running.background import ContextRun
-
         block = ContextRun(self.program)
         block.enter()
         self._blocks.append(block)
@@ -596,10 +581,6 @@ class Streams(SuggestsNames):
 
     async def __aenter__(self) -> Streams:
         """Start the application in a background thread. Its `async def` steps run on the current loop."""
-        import asyncio
-
-        from streamlog.streams.running.background import ContextRun
-
         block = ContextRun(self.program, asyncio.get_running_loop())
         await block.enter_async()
         self._blocks.append(block)
@@ -619,8 +600,6 @@ class HookedStreams(Streams):
 
 
 def _start_edited(program: RunnableProgram, cluster: Cluster) -> Engine:
-    from streamlog.streams.running.pending_edits import start_edited
-
     return start_edited(program, cluster)
 
 

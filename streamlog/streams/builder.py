@@ -1,26 +1,21 @@
 """`ProgramBuilder`: a program that creates the streams and tables through which steps are added to it."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.program import Program
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.hooks import Hooks
-    from streamlog.streams.program import Options
-    from streamlog.streams.rows.expressions import ColumnFunction
-    from streamlog.streams.rows.formats import Format
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.rows.typedefs import ComputeColumn, Value
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.steps.joins.global_table import GlobalTable
-    from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.key_fields import check_key_field
+lazy from streamlog.streams.hooks import Hooks
+lazy from streamlog.streams.program import Options
+lazy from streamlog.streams.rows.expressions import ColumnFunction
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.rows.typedefs import ComputeColumn, Value
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.steps.joins.global_table import GlobalTable
+lazy from streamlog.streams.steps.typedefs import AnyStream, AnyTable, StreamOrTable
 
 
 class ProgramBuilder(Program):
@@ -64,6 +59,4 @@ class ProgramBuilder(Program):
 
     def check_key_field(self, store: str, field: str) -> None:
         """Handle a field of the computed keys that a store's keys lack. Steps cannot import `deployment`."""
-        from streamlog.streams.deployment.key_fields import check_key_field
-
         check_key_field(self, store, field)

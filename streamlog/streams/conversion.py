@@ -8,10 +8,8 @@ All of this is one transaction with the new signatures and a marker in the store
 converted nor computed keeps its signature, so the program refuses to run until it is rebuilt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -51,19 +49,17 @@ from streamlog.streams.steps.aggregates.partial_codec import PartialCodec
 from streamlog.streams.steps.materialize import kept
 from streamlog.streams.tasks.store import MEMBER_MARK, Store, split_key, windowed_keys
 from streamlog.streams.tasks.store_signatures import UNFINISHED, stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.rows.typedefs import AggregateState
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.rows.typedefs import AggregateState
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.steps.aggregates import Aggregates
 
 CONVERTED: Final = "converted:"
 """The key of the marker in the stores topic."""
 
-Contents = dict[int, Entries]
+type Contents = dict[int, Entries]
 """The entries of each partition of a compacted topic."""
 
 
@@ -97,8 +93,8 @@ class Conversion(NamedTuple):
     """
 
     version: str
-    build: Callable[[], RunnableProgram]
-    converter: Callable[[Aggregates, str], Converter]
+    build: "Callable[[], RunnableProgram]"
+    converter: "Callable[[Aggregates, str], Converter]"
     changes_rows: bool
     may_recompute: bool
     on_error: str

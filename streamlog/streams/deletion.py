@@ -1,9 +1,5 @@
 """Delete an application whose code is not available, from what the cluster has recorded about it."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.services.flow_registry import components, publish
 from streamlog.streams.app import Streams
 from streamlog.streams.deployment.manifest import MANIFEST
@@ -11,9 +7,7 @@ from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.topology import stores_topic
 from streamlog.streams.running.replay import REBUILD_SUFFIX
 from streamlog.streams.running.reset import check_stopped, delete_recorded
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def kind_of_program(cluster: Cluster, name: str) -> str | None:

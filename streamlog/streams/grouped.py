@@ -3,9 +3,9 @@
 stream.group_by(key) [.window(...)] .count("store") | .reduce(...) | .aggregate("store", n=count())
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from copy import copy
+from typing import Any
+lazy from collections.abc import Callable
 
 from streamlog.client.handles import Handle, name_of
 from streamlog.errors import ConfigError
@@ -19,18 +19,13 @@ from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregate as AnyAggregate
 from streamlog.streams.steps.aggregates import Aggregates, aggregate_with, count, reduce
 from streamlog.streams.steps.sessions import KeyWindows
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
-
-K = TypeVar("K")
-V = TypeVar("V")
+lazy from streamlog.streams.steps.aggregation import add_aggregation, close_together
+lazy from streamlog.streams.stream import Stream
+lazy from streamlog.streams.table import Table
+lazy from streamlog.streams.top_n import TopArguments, WindowTop, top_of_groups
 
 
-class Grouped(SuggestsNames, Generic[K, V]):
+class Grouped[K, V](SuggestsNames):
     """A stream or table whose records are grouped by a key. `group_by` and `group_by_key` return one."""
 
     def __init__(
@@ -116,8 +111,6 @@ class Grouped(SuggestsNames, Generic[K, V]):
             clicks.group_by(col.page).aggregate("pages", n=count(), ms=sum_(col.ms))
             ```
         """
-        from streamlog.streams.steps.aggregation import add_aggregation
-
         if isinstance(store, AnyAggregate):
             store, one = one, store
         if store is not None and not isinstance(store, str):
@@ -129,6 +122,9 @@ class Grouped(SuggestsNames, Generic[K, V]):
                 allowed="a name, or an aggregate",
             )
         windows = self._windows
+        if windows is not None and not (self._is_table or windows.has_grace or self._late):
+            windows = copy(windows)  # the program may use its object for other aggregations
+            windows.has_default_grace = True
         aggregates = Aggregates(
             one,
             named,
@@ -161,8 +157,6 @@ class Grouped(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer.
         """
-        from streamlog.streams.top_n import TopArguments, WindowTop, top_of_groups
-
         arguments = TopArguments(n, by, smallest)
         if self._windows is not None and not self._is_table:
             return self.aggregate(store, WindowTop(arguments))
@@ -239,8 +233,6 @@ def _windows_of_table(table: Table[Any, Any]) -> Windows | None:
         node = node.parents[0]
     if node.kind != "final":
         return windows
-    from streamlog.streams.steps.aggregation import close_together
-
     close_together(table.program, node.parents[0])
     return FinalWindows(windows)
 

@@ -1,15 +1,9 @@
 """The interface through which SQL changes how an application runs."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.streams.rows.links import NO_LINKS, Links
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.streams.deployment.findings import Plan
-    from streamlog.streams.rows.error_policy import Faults
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.deployment.findings import Plan
+lazy from streamlog.streams.rows.error_policy import Faults
 
 
 class Hooks:
@@ -25,6 +19,8 @@ class Hooks:
     """Whether `Cluster.flow` shows why the program cannot run or keeps retrying."""
     orders_tables = False
     """Whether an input that is declared as a table is repartitioned if it has gained partitions."""
+    has_empty_totals = False
+    """Whether an aggregate without groups has a row before its first input."""
 
     # -- comparing a program with its earlier versions -------------------------------------------------------
 

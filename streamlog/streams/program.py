@@ -8,9 +8,8 @@ Each class extends the one above it, and a module names the first that it needs.
 holds a `RunnableProgram`. SQL changes how a program runs through its `hooks`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import Self
+lazy from collections.abc import Callable, Collection
 
 from msgspec import Struct
 
@@ -31,17 +30,12 @@ from streamlog.streams.rows.typedefs import (
     OnError,
 )
 from streamlog.values.keys import NULL_KEY
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from typing import Self
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.hooks import Hooks
-    from streamlog.streams.rows.schema_formats import SchemaFormat
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.values.descriptions import Description, Encoding
-    from streamlog.values.output_types import OutputTypes
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.hooks import Hooks
+lazy from streamlog.streams.rows.schema_formats import SchemaFormat
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.values.descriptions import Description, Encoding
+lazy from streamlog.values.output_types import OutputTypes
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -202,8 +196,6 @@ class Program:
         if isinstance(given, Format):  # SQL has its own formats for rows
             return given
         if uses_registry(given):
-            from streamlog.streams.rows.schema_formats import SchemaFormat
-
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
             format = SchemaFormat(codec, option == "key", self.name, self.running_cluster, topic)
             self.schema_formats.append(format)

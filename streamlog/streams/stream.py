@@ -4,14 +4,12 @@ Functions and expressions receive a record's value, and with `with_key=True` als
 and `process` can change the key, so only they make it necessary to repartition.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, compress, repeat
 from operator import not_
-from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
+from typing import Any, Literal, NoReturn, overload
 
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Handle, formats_of, name_of
@@ -40,22 +38,25 @@ from streamlog.streams.steps.joins.join_keys import (
 from streamlog.streams.steps.key_types import key_decoder, watch_keys
 from streamlog.streams.steps.result_types import output_types, result_type
 from streamlog.values.descriptions import TABLE, Description
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.grouped import Grouped
+lazy from streamlog.streams.steps.joins.global_table import GlobalTable, join_global
+lazy from streamlog.streams.steps.joins.stream_join import join_streams
+lazy from streamlog.streams.steps.joins.table_join import checked_condition, checked_joiner, join_table
+lazy from streamlog.streams.steps.materialize import table_of
+lazy from streamlog.streams.steps.output_check import output_checks
+lazy from streamlog.streams.steps.processor import Batch, batches, process
+lazy from streamlog.streams.steps.repartition import moved
+lazy from streamlog.streams.steps.schema_sink import schema_sink
+lazy from streamlog.streams.steps.sink import sink
+lazy from streamlog.streams.table import Table
+lazy from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.top_n import TopArguments, distinct_of, top_of_stream
 
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.grouped import Grouped
-    from streamlog.streams.steps.joins.global_table import GlobalTable
-    from streamlog.streams.steps.processor import Batch
-    from streamlog.streams.table import Table
-    from streamlog.streams.tasks.task import Task
-
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
 type _Many[R] = Iterable[R] | Awaitable[Iterable[R]] | AsyncIterator[R]
 
 
-class Stream(SuggestsNames, Generic[K, V]):
+class Stream[K, V](SuggestsNames):
     """An unbounded sequence of records, created by `Streams.stream` or by a method of another stream.
 
     Functions may be declared with `async def`. A function of the value may also be an expression such as
@@ -85,11 +86,11 @@ class Stream(SuggestsNames, Generic[K, V]):
     # -- stateless steps -------------------------------------------------------------------------------------
 
     @overload
-    def map(
+    def map[R](
         self, function: Callable[[V], Awaitable[R]], value: object = None, *, concurrency: int = 1
     ) -> Stream[K, R]: ...
     @overload
-    def map(
+    def map[R](
         self, function: Callable[[V], R], value: object = None, *, concurrency: int = 1
     ) -> Stream[K, R]: ...
     @overload
@@ -150,11 +151,11 @@ class Stream(SuggestsNames, Generic[K, V]):
         )
 
     @overload
-    def flat_map(
+    def flat_map[R](
         self, function: Callable[[V], _Many[R]], value: object = None, *, concurrency: int = 1
     ) -> Stream[K, R]: ...
     @overload
-    def flat_map(
+    def flat_map[R](
         self,
         function: Callable[[K, V], _Many[R]],
         value: object = None,
@@ -162,7 +163,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         concurrency: int = 1,
         with_key: Literal[True],
     ) -> Stream[K, R]: ...
-    def flat_map(
+    def flat_map[R](
         self,
         function: Callable[..., _Many[R]],
         value: object = None,
@@ -206,12 +207,14 @@ class Stream(SuggestsNames, Generic[K, V]):
         return self._column_step("peek", function, lambda rows, results: rows, None, concurrency, with_key)
 
     @overload
-    def rekey(self, key: Callable[[V], R], format: object = None) -> Stream[R, V]: ...
+    def rekey[R](self, key: Callable[[V], R], format: object = None) -> Stream[R, V]: ...
     @overload
-    def rekey(
+    def rekey[R](
         self, key: Callable[[K, V], R], format: object = None, *, with_key: Literal[True]
     ) -> Stream[R, V]: ...
-    def rekey(self, key: Callable[..., R], format: object = None, *, with_key: bool = False) -> Stream[R, V]:
+    def rekey[R](
+        self, key: Callable[..., R], format: object = None, *, with_key: bool = False
+    ) -> Stream[R, V]:
         """Replace the key of each record.
 
         Records are repartitioned by the new key only if a later join, aggregation or store requires it.
@@ -330,8 +333,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             A stream of the records that the function emits.
         """
-        from streamlog.streams.steps.processor import process
-
         return process(self, function, store, value)
 
     def batches(self, function: Callable[[Batch], Any], value: object = None) -> Stream[K, Any]:
@@ -345,8 +346,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             A stream of the results, with the same keys.
         """
-        from streamlog.streams.steps.processor import batches
-
         return batches(self, function, value)
 
     def merge(self, *others: Stream[K, V]) -> Stream[K, V]:
@@ -552,8 +551,6 @@ class Stream(SuggestsNames, Generic[K, V]):
                 allowed="with a stream or a table",
             )
         if kind == "global table" and word != "outer_join":
-            from streamlog.streams.steps.joins.global_table import join_global
-
             return join_global(self, word, other, function, value, key)
         if key is not None:
             raise ConfigError(
@@ -565,8 +562,6 @@ class Stream(SuggestsNames, Generic[K, V]):
             )
 
         if kind == "stream":
-            from streamlog.streams.steps.joins.stream_join import join_streams
-
             left, right = aligned(self, other)
             return guarded(join_streams(left, word, right, function, value, where, buffering), left, right)
         if kind != "table" or word == "outer_join" or any(option is not None for option in buffering):
@@ -577,8 +572,6 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(other)[:80],
                 allowed="a table, or a stream and a time limit",
             )
-        from streamlog.streams.steps.joins.table_join import checked_condition, checked_joiner, join_table
-
         joiner = checked_joiner(function, word)
         condition = checked_condition(where)
         left, right = aligned(self, other)
@@ -606,8 +599,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `within` is missing or invalid.
         """
-        from streamlog.streams.top_n import distinct_of
-
         return distinct_of(self, by, within, store)
 
     def top(
@@ -628,8 +619,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer.
         """
-        from streamlog.streams.top_n import TopArguments, top_of_stream
-
         return top_of_stream(self, TopArguments(n, by, smallest), store)
 
     # -- outputs ---------------------------------------------------------------------------------------------
@@ -657,9 +646,6 @@ class Stream(SuggestsNames, Generic[K, V]):
             partitions: The number of partitions if the topic is created. Defaults to the highest number
                 among the input topics.
         """
-        from streamlog.streams.steps.output_check import output_checks
-        from streamlog.streams.steps.sink import sink
-
         if others:
             raise unknown_argument(Stream.to, others)
         convert_key = None
@@ -678,8 +664,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         format = self.value_format if value is None else self.program.format(value, "value")
         keys = self.program.format(key, "key") if uses_registry(key) else None
         if any(map(uses_registry, (format, key, self.key_format))):
-            from streamlog.streams.steps.schema_sink import schema_sink
-
             node = schema_sink(
                 self.node, topic, check_of, format, value is not None, self.key_format, keys, convert_key
             )
@@ -718,8 +702,6 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             The table.
         """
-        from streamlog.streams.steps.materialize import table_of
-
         return table_of(self, store, value)
 
     def repartition(self, partitions: int | None = None, name: str | None = None) -> Stream[K, V]:
@@ -732,13 +714,11 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             The repartitioned stream.
         """
-        from streamlog.streams.steps.repartition import moved
-
         return moved(self, partitions, name)
 
     # -- grouping --------------------------------------------------------------------------------------------
 
-    def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
+    def group_by[R](self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
         """Group the records by a key computed from their values.
 
         Args:

@@ -4,10 +4,9 @@ A table is processed as a sequence of changes. Each change also carries the prev
 aggregates can retract it.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
+from typing import Any, Literal, NoReturn, overload
+lazy from collections.abc import Callable
 
 from streamlog.client.handles import Handle
 from streamlog.config.durations import Duration, duration_ms
@@ -22,22 +21,19 @@ from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.join_keys import aligned, guarded
 from streamlog.streams.steps.key_types import key_decoder
 from streamlog.streams.steps.result_types import result_type
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.grouped import Grouped
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.tasks.task import Task
-
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.grouped import Grouped
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.steps.joins.foreign_key_join import join_foreign
+lazy from streamlog.streams.steps.joins.table_join import join_tables
+lazy from streamlog.streams.steps.suppress import final
+lazy from streamlog.streams.steps.window_values import window_values
+lazy from streamlog.streams.stream import Stream
+lazy from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.top_n import TopArguments, top_of_table
 
 
-class Table(SuggestsNames, Generic[K, V]):
+class Table[K, V](SuggestsNames):
     """The latest value of each key, created by `Streams.table`, an aggregation or a join of tables."""
 
     def __init__(
@@ -87,12 +83,14 @@ class Table(SuggestsNames, Generic[K, V]):
         )
 
     @overload
-    def map(self, function: Callable[[V], R], value: object = None) -> Table[K, R]: ...
+    def map[R](self, function: Callable[[V], R], value: object = None) -> Table[K, R]: ...
     @overload
-    def map(
+    def map[R](
         self, function: Callable[[K, V], R], value: object = None, *, with_key: Literal[True]
     ) -> Table[K, R]: ...
-    def map(self, function: Callable[..., R], value: object = None, *, with_key: bool = False) -> Table[K, R]:
+    def map[R](
+        self, function: Callable[..., R], value: object = None, *, with_key: bool = False
+    ) -> Table[K, R]:
         """Replace the value of each row.
 
         Args:
@@ -195,8 +193,6 @@ class Table(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer, or the table has session or sliding windows.
         """
-        from streamlog.streams.top_n import TopArguments, top_of_table
-
         return top_of_table(self, TopArguments(n, by, smallest), store)
 
     def to(
@@ -234,8 +230,6 @@ class Table(SuggestsNames, Generic[K, V]):
             ConfigError: `windows` is true, but the table is not windowed.
         """
         if windows:
-            from streamlog.streams.steps.window_values import window_values
-
             return window_values(self)
         return self.program.stream(self.node, self.key_format, self.value_format)
 
@@ -244,7 +238,8 @@ class Table(SuggestsNames, Generic[K, V]):
 
         Args:
             when: `"updates"` emits the latest result of each changed key and window once per batch.
-                `"final"` emits one result per key when the window closes.
+                `"final"` emits one result per key when the window closes, by default five seconds of stream time
+                after its end.
             idle: With `"final"`, a duration such as `"30s"`. When a task has received no record for that long
                 by the wall clock, its open windows close and are emitted. Records that arrive for them
                 afterwards are late.
@@ -275,8 +270,6 @@ class Table(SuggestsNames, Generic[K, V]):
                 )
         if when == "updates" or self.windows is None or self.results is None:
             return self
-        from streamlog.streams.steps.suppress import final
-
         node = final(self.program, self.node, self.windows, idle_ms)
         return self.program.table(node, self.key_format, self.value_format, self.windows)
 
@@ -325,9 +318,6 @@ class Table(SuggestsNames, Generic[K, V]):
     def _joined(
         self, word: str, other: Table[Any, Any], function: object, on: object, value: object
     ) -> Table[K, Any]:
-        from streamlog.streams.steps.joins.foreign_key_join import join_foreign
-        from streamlog.streams.steps.joins.table_join import join_tables
-
         if getattr(other, "kind", None) != "table":
             raise ConfigError(
                 f"a table can only be joined with a table, not {other!r:.80}. To join a stream with it, write "
@@ -341,7 +331,7 @@ class Table(SuggestsNames, Generic[K, V]):
         left, right = aligned(self, other)
         return guarded(join_tables(left, word, right, function, value), left, right)
 
-    def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
+    def group_by[R](self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
         """Group the rows by a key computed from their values. A changed row's old value is retracted.
 
         A windowed table is grouped within each window, and the result has the same windows.

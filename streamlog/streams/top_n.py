@@ -1,7 +1,5 @@
 """The `top` and `distinct` methods of streams, tables and groups."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final, cast
 

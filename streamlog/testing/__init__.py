@@ -14,59 +14,35 @@
 `streamlog.testing.aio` has asyncio versions of the first six functions. The `pytest_streamlog` plugin provides
 pytest fixtures.
 
-The rest of the library never imports this package, and each name in it is imported on first use.
+The rest of the library never imports this package.
 """
 
-from __future__ import annotations
+lazy from streamlog.testing import aio
+lazy from streamlog.testing.assertions import assert_records
+lazy from streamlog.testing.benchmarks import BenchmarkResult, benchmark_pipeline
+lazy from streamlog.testing.conditions import wait_until
+lazy from streamlog.testing.draining import drain
+lazy from streamlog.testing.moving_clock import MovingClock
+lazy from streamlog.testing.records import RecordsMissingError, read_records, wait_for_records
+lazy from streamlog.testing.request_faults import Faults
+lazy from streamlog.testing.settling import NotSettledError, settle
+lazy from streamlog.testing.simulation import Simulation
+lazy from streamlog.testing.topology import TopologyDriver
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from streamlog.testing import aio as aio
-    from streamlog.testing.assertions import assert_records as assert_records
-    from streamlog.testing.benchmarks import BenchmarkResult as BenchmarkResult
-    from streamlog.testing.benchmarks import benchmark_pipeline as benchmark_pipeline
-    from streamlog.testing.conditions import wait_until as wait_until
-    from streamlog.testing.draining import drain as drain
-    from streamlog.testing.moving_clock import MovingClock as MovingClock
-    from streamlog.testing.records import RecordsMissingError as RecordsMissingError
-    from streamlog.testing.records import read_records as read_records
-    from streamlog.testing.records import wait_for_records as wait_for_records
-    from streamlog.testing.request_faults import Faults as Faults
-    from streamlog.testing.settling import NotSettledError as NotSettledError
-    from streamlog.testing.settling import settle as settle
-    from streamlog.testing.simulation import Simulation as Simulation
-    from streamlog.testing.topology import TopologyDriver as TopologyDriver
-
-_MODULES = {
-    "BenchmarkResult": "benchmarks",
-    "Faults": "request_faults",
-    "MovingClock": "moving_clock",
-    "NotSettledError": "settling",
-    "RecordsMissingError": "records",
-    "Simulation": "simulation",
-    "TopologyDriver": "topology",
-    "aio": "aio",
-    "assert_records": "assertions",
-    "benchmark_pipeline": "benchmarks",
-    "drain": "draining",
-    "read_records": "records",
-    "settle": "settling",
-    "wait_for_records": "records",
-    "wait_until": "conditions",
-}
-__all__ = list(_MODULES)
-
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module 'streamlog.testing' has no attribute {name!r}", name=name)
-    from importlib import import_module
-
-    module = import_module(f"streamlog.testing.{_MODULES[name]}")
-    found = globals()[name] = module if name == "aio" else getattr(module, name)
-    return found
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+__all__ = [
+    "BenchmarkResult",
+    "Faults",
+    "MovingClock",
+    "NotSettledError",
+    "RecordsMissingError",
+    "Simulation",
+    "TopologyDriver",
+    "aio",
+    "assert_records",
+    "benchmark_pipeline",
+    "drain",
+    "read_records",
+    "settle",
+    "wait_for_records",
+    "wait_until",
+]

@@ -4,14 +4,12 @@ They wait in a worker thread, so the event loop keeps running the code under tes
 cluster too, such as the `streamlog_cluster` fixture.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import Any, overload
 
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
@@ -26,18 +24,14 @@ from streamlog.record import Record
 from streamlog.testing import assertions, conditions, draining, records, settling
 from streamlog.testing.group_drain import GroupDrain
 from streamlog.testing.queue_drain import QueueDrain
-
-if TYPE_CHECKING:
-    from streamlog.aio import Cluster, ConsumerGroup, ShareGroup
-    from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
-    from streamlog.client.queues.job import Job
-    from streamlog.client.report import Report
-    from streamlog.record import K_co, V_co
-    from streamlog.testing.drain_run import DrainRun
+lazy from streamlog.aio import Cluster, ConsumerGroup, ShareGroup
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.client.report import Report
+lazy from streamlog.record import K_co, V_co
+lazy from streamlog.testing.drain_run import DrainRun
 
 __all__ = ["assert_records", "drain", "read_records", "settle", "wait_for_records", "wait_until"]
-
-T = TypeVar("T")
 
 
 async def settle(
@@ -49,7 +43,7 @@ async def settle(
 
     Args:
         cluster: The cluster to wait for.
-        timeout: Maximum time to wait, in seconds.
+        timeout: Maximum time to wait without progress, in seconds.
         groups: The group or groups to wait for. Defaults to all groups.
 
     Raises:
@@ -222,7 +216,7 @@ async def drain(
     class TaskWorker(base):  # type: ignore[misc]
         awaited = (Awaitable,)
 
-        async def _call(self, function: Callable[[], T]) -> Any:
+        async def _call[T](self, function: Callable[[], T]) -> Any:
             return await call(function)
 
     try:

@@ -5,12 +5,10 @@ is missing or extra. Kafka guarantees order only within a partition, so the orde
 checked per partition and not across partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.services.schema_presence import may_have_schemas
@@ -22,9 +20,7 @@ from streamlog.record import Headers, Record
 from streamlog.testing.matching import data_matches, with_declared_data, with_decoded_data, with_values
 from streamlog.testing.observing import check_cluster, check_may_wait
 from streamlog.testing.records import RecordsMissingError, read_records, wait_for_records
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 QUIET_SECONDS: Final = 1.5
 """Clients usually linger for at most a second, and librdkafka can take as long to find a new topic."""

@@ -1,7 +1,5 @@
 """The benchmark harness as a test helper, and the transfer of its results to pytest-benchmark."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from copy import copy
 from itertools import count

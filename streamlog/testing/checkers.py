@@ -13,23 +13,20 @@ Sources: the Raft and Kafka TLA+ models (StrongIsr, LeaderInIsr, WeakIsr).
 Not implemented: comparing the bytes of compacted topics.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.config import ClusterConfig
-    from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.config import ClusterConfig
+lazy from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
 
-LogKey = tuple[str, int]
+type LogKey = tuple[str, int]
 """(topic id, partition number). A recreated topic has a different id."""
 
 UNCLEAN: Final = "unclean.leader.election.enable"

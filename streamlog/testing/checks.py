@@ -11,10 +11,8 @@ A turn is one round of request processing, and an actor is a simulated thread. T
 the end of every turn, so every state between turns is checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zlib import crc32
 
 from streamlog.backends.local.admin import brokers_of
@@ -54,16 +52,13 @@ from streamlog.testing.transaction_checkers import (
     StableOffset,
     decisions,
 )
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
-    from streamlog.testing.simulation import Simulation
-
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
+lazy from streamlog.testing.simulation import Simulation
 
 CHECKERS: Final = (
     HighWatermarkMonotonic,

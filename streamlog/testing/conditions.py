@@ -1,9 +1,6 @@
 """`wait_until`, which waits for an effect that no broker can see, such as a row in a database."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.registry import registry
 from streamlog.client.services.internals import runtime_of
@@ -15,9 +12,7 @@ from streamlog.runtime import ThreadedRuntime
 from streamlog.testing.fixtures import describe_state
 from streamlog.testing.observing import check_cluster, check_may_wait
 from streamlog.testing.records import POLL_MS
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def wait_until[T](

@@ -1,13 +1,13 @@
 """The directory of the fixture `streamlog_path`, whose clusters get a test's clock however they are opened."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from pathlib import Path
 
 from streamlog.backends.local import opening_hooks
+from streamlog.client.cluster.listening import mark_temporary
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.services.internals import runtime_of
 from streamlog.cluster.marked_directory import VARIABLE
@@ -15,11 +15,7 @@ from streamlog.errors import ConfigError
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock, MovingRuntime
 from streamlog.testing.write_order import observe_writes
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 class DirectoryRuntime(MovingRuntime):
@@ -49,6 +45,7 @@ class DirectoryRuntime(MovingRuntime):
 
     def observe(self, cluster: Cluster) -> None:
         if runtime_of(cluster) is self:
+            mark_temporary(cluster)
             self._opened.append(cluster)
             self.on_open(cluster)
 

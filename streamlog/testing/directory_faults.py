@@ -1,17 +1,13 @@
 """The faults of `streamlog_path`, which exist before its clusters are opened and outlast their closing."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from streamlog.client.services.internals import is_embedded
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import IllegalStateError
 from streamlog.testing.request_faults import Fault, Faults
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.testing.directories import DirectoryRuntime
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.testing.directories import DirectoryRuntime
 
 
 class DirectoryFaults(Faults):

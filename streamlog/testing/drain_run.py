@@ -1,9 +1,7 @@
 """The state and the rules that the drains of queues and of consumer groups have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog import pitfalls
 from streamlog.client.consuming.offsets import checked_count
@@ -12,9 +10,7 @@ from streamlog.client.groups.worker import Run
 from streamlog.client.services.internals import is_remote, producers_of
 from streamlog.errors.wording import plural
 from streamlog.testing.write_order import DrainOrder
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 POLL_MS: Final = 100
 

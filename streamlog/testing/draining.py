@@ -1,11 +1,9 @@
 """`drain`, which runs the worker of a queue or consumer group in the caller's thread until nothing is due."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import Any, Final, overload
 
 from streamlog.client.groups.consumer_group import ConsumerGroup, stoppable
 from streamlog.client.groups.error_policy import ErrorPolicy, reject_argument
@@ -17,12 +15,10 @@ from streamlog.testing.group_drain import GroupDrain
 from streamlog.testing.observing import check_may_wait
 from streamlog.testing.queue_drain import QueueDrain, QueueDrainPolicy
 from streamlog.testing.write_order import observe_writes
-
-if TYPE_CHECKING:
-    from streamlog.client.handles import Handle
-    from streamlog.client.queues.job import Job
-    from streamlog.client.report import Report
-    from streamlog.record import K_co, Record, V_co
+lazy from streamlog.client.handles import Handle
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.client.report import Report
+lazy from streamlog.record import K_co, Record, V_co
 
 JOBS_MAX: Final = 10_000
 

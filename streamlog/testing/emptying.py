@@ -1,9 +1,7 @@
 """Empty a cluster that several tests share."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -19,9 +17,10 @@ from streamlog.testing.group_faults import remove_members
 from streamlog.testing.leaks import has_disconnected, has_left_queue, share_members
 from streamlog.testing.observing import observing
 from streamlog.testing.replication import wait_for_followers
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.schemas import state as records
+lazy from streamlog.sql.session import context_of
+lazy from streamlog.streams.running.run_state import claimant
 
 RETIRED_SUBJECT: Final = "_streamlog_reset"
 """The soft-deleted subject under which the schemas of earlier tests keep their ids."""
@@ -56,8 +55,6 @@ def empty(cluster: Cluster, keeps_topics: bool, keeps_state: bool) -> None:
 
 def _check_no_state(cluster: Cluster) -> None:
     """Raise IllegalStateError if a running service would keep stores or periodic jobs. Queries are deleted."""
-    from streamlog.sql.session import context_of
-
     entries = context_of(cluster).catalogue.entries().values() if SQL_TOPIC in cluster.topics else ()
     for group in sorted(
         set(_groups_with_members(cluster)) - {entry.name for entry in entries if entry.query}
@@ -80,8 +77,6 @@ def _cancel_delayed_jobs(cluster: Cluster, group: str) -> None:
 
 def _filled_stores(cluster: Cluster, group: str) -> list[str]:
     """Describe the stores of a running streams application whose logs have had records."""
-    from streamlog.streams.running.run_state import claimant
-
     if (program := claimant(group, cluster)) is None:  # it may be connected to the listener
         logs = _changelogs(cluster, group)
     else:
@@ -131,8 +126,6 @@ def _changelogs(cluster: Cluster, application: str) -> list[str]:
 
 def _delete_sql(cluster: Cluster) -> None:
     """Stop the queries, and delete their state and all definitions."""
-    from streamlog.sql.session import context_of
-
     context = context_of(cluster)
     stop_queries(cluster)
     for entry in context.catalogue.entries().values():
@@ -168,7 +161,6 @@ def _groups_in_use(cluster: Cluster) -> list[str]:
 
 def _delete_subjects(cluster: Cluster) -> None:
     """Delete all subjects and settings. An id stays readable, because a client may have cached it."""
-    from streamlog.schemas import state as records
 
     def changes(state: records.State) -> tuple[None, list[records.Change]]:
         subjects = [versions for name, versions in state.subjects.items() if name != RETIRED_SUBJECT]

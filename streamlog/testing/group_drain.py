@@ -4,12 +4,10 @@ It reads ahead to rank the waiting records, and then polls them one at a time, w
 Decoding, retries and commits are therefore those of `ConsumerGroup.run`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -21,11 +19,9 @@ from streamlog.record import Record, TopicPartition
 from streamlog.testing.drain_run import POLL_MS, DrainRun
 from streamlog.testing.observing import observing
 from streamlog.testing.replication import wait_for_followers
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.testing.write_order import Rank
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.testing.write_order import Rank
 
 JOIN_POLL_MS: Final = 2
 

@@ -3,10 +3,8 @@
 Each is an event for the group's coordinator, so it applies to all clients and to both group protocols.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.groups.consumer_group import GroupMember
@@ -20,10 +18,8 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.testing.observing import observing
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 MEMBER_ERRORS: Final = (UnknownMemberIdError, IllegalGenerationError, CommitFailedError)
 """The errors after which a client may rejoin under a new member ID."""

@@ -1,28 +1,26 @@
 """Find the consumers, clusters and threads that a test has left open."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from types import FrameType
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.registry import registry
 from streamlog.client.queues.share_consumer import ShareConsumer
 from streamlog.client.services.internals import backend_of, components_of, is_remote, stop_queries
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
-from streamlog.errors import StreamlogError
+from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.runtime import current_frames
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.groups.consumer_group import GroupMember
-    from streamlog.core.share.share_state import ShareMember
+lazy from streamlog.backends.local.share_groups import LocalShareGroups
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.groups.consumer_group import GroupMember
+lazy from streamlog.client.services.queue_names import queue_names
+lazy from streamlog.core.share.share_state import ShareMember
+lazy from streamlog.wire.server.listener import Listener
 
 THREAD_EXIT_S: Final = 1.0
 """Time to wait for a thread to exit before reporting it as leaked."""
@@ -47,12 +45,12 @@ class Leaks:
         ]
         lines += [
             f"consumer of client {member.client_id!r} is still in its group as {member.member_id}; close it"
-            for group, member in _members(cluster)
+            for group, member in _connected_members(cluster)
             if not _is_in_process(member) and not has_disconnected(cluster, group, member)
         ]
         lines += [
             f"consumer of client {member.client_id!r} is still in share group {group!r}; close it"
-            for group, member_id, member in share_members(cluster)
+            for group, member_id, member in (share_members(cluster) if listeners_of(cluster) else ())
             if not member.incarnation and not has_left_queue(cluster, group, member_id)
         ]
         others = [
@@ -82,18 +80,26 @@ def open_handles() -> list[Cluster]:
     return [handle for opened in list(registry.clusters.values()) for handle in opened.handles]
 
 
+def listeners_of(cluster: Cluster) -> list[Listener]:
+    """Return the cluster's listeners, of which there are none if the brokers run in another process."""
+    try:
+        return list(brokers_of(cluster).listeners)
+    except UnsupportedOperationError:
+        return []
+
+
 def all_brokers_running(cluster: Cluster) -> bool:
     """Return whether all brokers are running. If not, a request could block on one that is down."""
     return all(broker.state == "running" for broker in cluster.brokers)
 
 
-def _members(cluster: Cluster) -> list[tuple[str, GroupMember]]:
+def _connected_members(cluster: Cluster) -> list[tuple[str, GroupMember]]:
+    """Return the members of the groups that Kafka clients have joined. Listing all groups would be much slower."""
+    names = sorted({name for listener in listeners_of(cluster) for name in listener.readers.group_ids()})
     try:
-        if not all_brokers_running(cluster):
+        if not names or not all_brokers_running(cluster):
             return []
-        return [
-            (name, member) for name in cluster.groups for member in cluster.consumer_group(name).members()
-        ]
+        return [(name, member) for name in names for member in cluster.consumer_group(name).members()]
     except StreamlogError:
         return []  # the members cannot be determined
 
@@ -102,9 +108,6 @@ def share_members(cluster: Cluster) -> Iterator[tuple[str, str, ShareMember]]:
     """Yield the group, the id and the state of each member of a share group, as far as they are known."""
     if SHARE_STATE_TOPIC not in backend_of(cluster).topics or not all_brokers_running(cluster):
         return
-    from streamlog.backends.local.share_groups import LocalShareGroups
-    from streamlog.client.services.queue_names import queue_names
-
     with suppress(StreamlogError):
         groups = LocalShareGroups(brokers_of(cluster))
         for name in queue_names(cluster, QUEUES_MS):

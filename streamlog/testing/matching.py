@@ -1,12 +1,11 @@
 """Compare an expected key or value with the bytes of a record."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Callable
 
 import msgspec
 
@@ -17,13 +16,10 @@ from streamlog.values.branches import without_tags
 from streamlog.values.class_fields import has_fields
 from streamlog.values.dataclass_unions import TAG, implied_tag
 from streamlog.values.instances import fields_of_instance
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.schema_registry import Decoded
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.schema_registry import Decoded
+lazy from streamlog.record import Record
+lazy from streamlog.schemas.classes import builder
 
 
 class RegisteredData(bytes):
@@ -207,8 +203,6 @@ def _is_tag(parsed: Any, name: str, stored: Any) -> bool:
 
 @lru_cache(128)
 def _builder(cls: Any) -> Callable[[Any], Any]:
-    from streamlog.schemas.classes import builder
-
     return builder(cls)
 
 

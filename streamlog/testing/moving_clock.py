@@ -4,33 +4,30 @@ A frozen clock would keep timed waits from ever ending; use the simulation for f
 jump, threads that sleep until a deadline are woken, so retention, transaction timeouts and offset expiry take
 effect.
 
-A jump does not evict group members. Brokers treat it as a suspension of the whole process, as when a laptop
-sleeps, and do not expire the members whose deadlines passed during the jump. The skipped time does count against
-a broker that is paused, crashed or cut off from the controller, and toward the delay of a slow disk or link.
+A jump moves the time of data, and connections stay in real time (`runtime.clock.connection_clock`). So it closes no
+idle connection, and ends no session of a group member or a healthy broker. The skipped time does count against a
+broker that is paused, crashed or cut off from the controller, and toward the delay of a slow disk or link.
 """
-
-from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from streamlog.config.durations import Seconds, parse_duration
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.client.scheduling.mover import wake_movers
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 class MovingClock:
     """A clock that follows the system clock and that a test can move ahead.
 
     Use it to test retention, transaction timeouts, offset expiry and scheduled jobs without waiting.
-    Advancing the clock does not evict members from consumer groups. It does expire the session of a crashed, paused
-    or isolated broker.
+    Connections stay in real time, so advancing the clock neither closes them nor evicts members from groups. It does
+    expire the session of a crashed, paused or isolated broker.
 
     Example:
         ```python
@@ -41,7 +38,8 @@ class MovingClock:
     """
 
     def __init__(self) -> None:
-        self._system = SystemClock()
+        self.real = SystemClock()
+        """The clock of connections, which is never moved. For internal use."""
         self._ahead_ns = 0
         self._wall_ahead_ns = 0
         self.clusters: list[BrokerCluster] = []
@@ -52,7 +50,7 @@ class MovingClock:
 
     def monotonic_ns(self) -> int:
         """Return the monotonic time in nanoseconds. It never decreases, and its origin is arbitrary."""
-        return self._system.monotonic_ns() + self._ahead_ns
+        return self.real.monotonic_ns() + self._ahead_ns
 
     def monotonic_us(self) -> int:
         """Return the monotonic time in microseconds."""
@@ -64,11 +62,15 @@ class MovingClock:
 
     def wall_ns(self) -> int:
         """Return the wall-clock time, used for record timestamps, in nanoseconds since the epoch."""
-        return self._system.wall_ns() + self._ahead_ns + self._wall_ahead_ns
+        return self.real.wall_ns() + self._ahead_ns + self._wall_ahead_ns
 
     def wall_ms(self) -> int:
         """Return the wall-clock time in milliseconds since the epoch."""
         return self.wall_ns() // 1_000_000
+
+    def skipped_ms(self) -> int:
+        """Return the total time that `advance` has skipped. For internal use."""
+        return self._ahead_ns // 1_000_000
 
     @property
     def wall_ahead_ms(self) -> int:
@@ -96,13 +98,12 @@ class MovingClock:
             )
         for cluster in list(self.clusters):
             cluster.housekeeping.note_stalls()
-        # A lone broker has no lease, and accessing its controller would make it need one.
-        leased = [cluster for cluster in self.clusters if cluster.is_replicated and cluster.peers.has_members]
-        for cluster in leased:
-            cluster.metadata.controller.leases.set_silent(cluster.peers.silent_brokers(), self.monotonic_ms())
-        self._ahead_ns += int(seconds * 1_000_000_000)
-        for cluster in leased:
-            _expire_silent_brokers(cluster, self.monotonic_ms())
+        skipped_ns = int(seconds * 1_000_000_000)
+        self._ahead_ns += skipped_ns
+        for cluster in list(self.clusters):
+            # A lone broker has no lease, and accessing its controller would make it need one.
+            if cluster.is_replicated and cluster.peers.has_members:
+                cluster.peers.skip_sessions(skipped_ns // 1_000_000)
         for cluster in list(self.clusters):
             _wake(cluster)
         self._wake_queues()
@@ -118,8 +119,6 @@ class MovingClock:
 
     def _wake_queues(self) -> None:
         """Wake the movers of scheduled jobs, and the share consumers, which watch their groups' state."""
-        from streamlog.client.scheduling.mover import wake_movers  # most tests never move the clock
-
         wake_movers(self)
         for broker in [broker for cluster in self.clusters for broker in cluster.brokers]:
             for (topic, _), partition in broker.partitions.copy().items():
@@ -163,15 +162,6 @@ def restoring_wall_time(clock: MovingClock) -> Iterator[None]:
         clock._wall_ahead_ns = ahead_ns - clock._ahead_ns
 
 
-def _expire_silent_brokers(cluster: BrokerCluster, now_ms: int) -> None:
-    """Send the other brokers' heartbeats now, so that a failover that is due has happened when `advance` returns."""
-    cluster.peers.unnoticed_crashes.report_due(now_ms)
-    if silent := cluster.metadata.controller.leases.silent:
-        for broker in cluster.brokers:
-            if broker.id not in silent:
-                cluster.peers.keep_lease(broker, now_ms)
-
-
 def _wake(cluster: BrokerCluster) -> None:
     """Wake the cluster's threads that sleep until a deadline, so that they read the clock again."""
     cluster.housekeeping.wake()
@@ -180,5 +170,3 @@ def _wake(cluster: BrokerCluster) -> None:
         broker.wake()
     if cluster.is_replicated:
         cluster.peers.wake_delayed()
-    for listener in cluster.listeners:
-        listener.reactor.soon(bool)

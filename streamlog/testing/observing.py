@@ -4,8 +4,6 @@ Reads that a helper makes on behalf of a test are not client requests, so faults
 helper must not block an event loop, because that would stop the code that it is waiting for.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,15 +3,10 @@
 A job is identified by its value. Times are those of any monotonic clock, unless they are named as wall times.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from streamlog.testing.checkers import Checker
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
+lazy from streamlog.record import Record
 
 
 class JobsFinishOnce(Checker):

@@ -1,11 +1,9 @@
 """The worker that drains a queue. A coordinator delivers in any order, so it locks all due jobs and sorts them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack, nullcontext, suppress
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.groups.error_policy import ErrorPolicy, Reject, Retry
@@ -21,11 +19,9 @@ from streamlog.testing.drain_run import POLL_MS, DrainRun
 from streamlog.testing.observing import observing
 from streamlog.testing.replication import wait_for_followers
 from streamlog.testing.write_order import Rank
-
-if TYPE_CHECKING:
-    from streamlog.client.handles import Handle
-    from streamlog.client.queues.job import Job
-    from streamlog.client.queues.share_group import ShareGroup
+lazy from streamlog.client.handles import Handle
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.client.queues.share_group import ShareGroup
 
 FETCH_JOBS_MAX: Final = 100_000
 STRAGGLER_POLLS: Final = 5

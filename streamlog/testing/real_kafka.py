@@ -7,12 +7,10 @@ starts. For that reason a cluster that is not empty to begin with is rejected. T
 the clock or need more brokers than the cluster has are skipped on Kafka.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import pytest
 
@@ -29,9 +27,7 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 DELETE_TIMEOUT_MS: Final = 75_000
 """Longer than the default session timeout, after which a process that a test has killed leaves its group."""

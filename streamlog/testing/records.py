@@ -3,10 +3,8 @@
 They read with `read_committed` isolation, so records of open and aborted transactions are not visible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -21,10 +19,8 @@ from streamlog.errors.wording import closest, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
 from streamlog.testing.replication import WAIT_MS_MAX, wait_for_followers
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
 
 POLL_MS: Final = 20
 """Interval between checks for a new topic or new partitions."""

@@ -1,19 +1,15 @@
 """Wait for the records that a leader has acknowledged with `acks=1`, and that are not readable yet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.client.services.internals import backend_of, is_reader, runtime_of
 from streamlog.cluster.replica_logs import Copying, copies_in_progress
 from streamlog.errors import ClosedError, StreamlogTimeoutError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.cluster.readonly.reader import ClusterReader
 
 POLL_MS: Final = 2
 WAIT_MS_MAX: Final = 10_000

@@ -19,12 +19,10 @@ Requests between brokers are not affected. Use `cluster.network` and `cluster.br
 Sources: librdkafka's mock cluster (push_request_errors, broker_set_rtt); the Kafka protocol for API names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakSet
 
 import msgspec
@@ -33,6 +31,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.kinds import shared_directory_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
+from streamlog.broker.requests.commits import Commit
 from streamlog.broker.turns.pending import Pending
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.handles import OMITTED, Handle, name_of, selection
@@ -60,17 +59,16 @@ from streamlog.testing.group_faults import (
 )
 from streamlog.testing.observing import is_observing
 from streamlog.wire.protocol.codec import APIS
-
-if TYPE_CHECKING:
-    from streamlog.aio.cluster import Cluster as AsyncCluster
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.turn import RequestHandler
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.groups.consumer_group import GroupMember
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.runtime import Runtime
-    from streamlog.wire.server.listener import Listener
+lazy from streamlog.aio.cluster import Cluster as AsyncCluster
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.turn import RequestHandler
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.groups.consumer_group import GroupMember
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.runtime import Runtime
+lazy from streamlog.testing.wire_faults import FaultyRequests
+lazy from streamlog.wire.server.listener import Listener
 
 API_NAMES: Final = {known.name.lower(): known.name for known in APIS.values()}
 MEMBERSHIP_APIS: Final = ("JoinGroup", "SyncGroup", "Heartbeat")
@@ -422,8 +420,6 @@ class Faults:
             raise fault.error or connection_lost(fault)
 
     def _wrap_listener(self, listener: Listener) -> None:
-        from streamlog.testing.wire_faults import FaultyRequests
-
         FaultyRequests(listener, self)
 
 
@@ -470,10 +466,18 @@ class FaultyInbox:
             )
         elif isinstance(pending.request, api.Produce):
             self._reject_entries(pending, pending.request, fault)
+        elif isinstance(pending.request, Commit) and fault.error is not None:
+            self._count(fault.error, 1)
+            self._handler.answer(pending, [api.Produced(-1, -1, -1, fault.error)], None)
         elif isinstance(fault.error, UnknownMemberIdError) and fault.api in MEMBERSHIP_APIS:
             self._reject_member(pending, fault.error)
         else:
             self._reject(pending, fault.error or connection_lost(fault))
+
+    def _count(self, error: StreamlogError, batches: int) -> None:
+        """Count rejected batches in the metrics, since the broker never sees them."""
+        if (times := self._handler.request_times) is not None:
+            times.produced.failed(error, batches)
 
     def _reject(self, pending: Pending, error: StreamlogError) -> None:
         self._handler.answer(pending, None, error)
@@ -490,6 +494,7 @@ class FaultyInbox:
             return self._reject(pending, connection_lost(fault))
         rejected = api.Produced(-1, -1, -1, fault.error)
         matches = [fault.topic in (None, topic) for topic, _, _ in produce.entries]
+        self._count(fault.error, sum(matches))
         if all(matches):
             return self._handler.answer(pending, [rejected] * len(matches), None)
         entries = [entry for entry, is_match in zip(produce.entries, matches, strict=True) if not is_match]
@@ -564,6 +569,8 @@ def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
         partitions = getattr(request.event, "partitions", ())
         return IN_PROCESS.get(type(request.event), ""), frozenset([topic for topic, _ in partitions])
     name = IN_PROCESS.get(type(request), "")
+    if isinstance(request, Commit):  # one without batches only claims or checks rows
+        return "Produce" if request.entries else "", frozenset([topic for topic, _, _ in request.entries])
     if isinstance(request, api.Produce):
         return name, frozenset([topic for topic, _, _ in request.entries])
     topic = getattr(request, "name", None) or getattr(request, "topic", None)

@@ -2,25 +2,23 @@
 
     check each group: assigned, caught up, committed? --yes--> any new writes? --no--> return
               ^                        | no                          | yes
-              +---- wait for a notification, or for POLL_MS ---------+
+              +---- pause, and wait for a notification or a poll ----+
 
 A commit is a record in `__consumer_offsets`, so watching that topic's partitions detects the commits of both
 in-process and Kafka clients. Changes that send no notification (a new topic, an error) are detected by
-polling every POLL_MS.
+polling. A check takes the interpreter from the service under test, so pauses and polls grow with the time waited.
 
 Progress is measured by commits and not by fetches, because a fetched record may not have been processed yet.
 In-process consumers with auto-commit are asked to commit in their next poll. Kafka clients commit every
 `auto.commit.interval.ms`.
 
-A Kafka cluster (`streamlog.connect`) sends no notifications, so it is polled every REMOTE_POLL_MS.
+A Kafka cluster (`streamlog.connect`) sends no notifications, so it is only polled.
 """
-
-from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -49,29 +47,36 @@ from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.testing.leaks import listeners_of
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
 from streamlog.testing.replication import unreplicated
 from streamlog.testing.settling_members import (
     known_starts,
-    listeners_of,
     unfinished_joins,
     with_unchecked_timers,
 )
 from streamlog.testing.settling_queues import QueueCheck
 from streamlog.wire.handlers.authorized_operations import is_client_authorized
 from streamlog.wire.handlers.patterns import matching_topics
-
-if TYPE_CHECKING:
-    from streamlog.broker.coordinators.hosted_group import HostedGroup
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import GroupMember
-    from streamlog.core.group.group_state import GroupView, MemberView
-    from streamlog.wire.handlers.readers import ConnectedMember
+lazy from streamlog.broker.coordinators.hosted_group import HostedGroup
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import GroupMember
+lazy from streamlog.core.group.group_state import GroupView, MemberView
+lazy from streamlog.wire.handlers.readers import ConnectedMember
 
 POLL_MS: Final = 20
 REMOTE_POLL_MS: Final = 50
+PAUSE_SHARE: Final = 0.1
+"""The pause after a check, as a share of the time waited so far. It limits how late the call can return."""
+PAUSE_MS_MAX: Final = 200
+TIMEOUTS_MAX: Final = 6
+"""The overall limit, as a multiple of the timeout."""
+AUTO_COMMIT: Final = (
+    "a Kafka client with auto-commit commits only every auto.commit.interval.ms (5 s by default), so lower that "
+    "in tests"
+)
 NO_GROUPS: Final = "no consumer group exists; consumers without a group are not tracked"
 UNASSIGNED: Final = "unassigned, because the members have not discovered it yet"
 NOT_STARTED: Final = "assigned, but the consumer has not started reading"
@@ -103,6 +108,7 @@ class Stuck(msgspec.Struct, frozen=True):
     end: int | None = None
     member: str = ""
     error: str = ""
+    advice: str = ""
 
     def __str__(self) -> str:
         words = [] if self.group is None else [f"group {self.group!r}"]
@@ -118,7 +124,11 @@ class Stuck(msgspec.Struct, frozen=True):
             facts.append(f"member {self.member}")
         if self.error:
             facts.append(f"last error: {self.error}")
-        return " ".join(words) + (f" ({', '.join(facts)})" if facts else "")
+        return (
+            " ".join(words)
+            + (f" ({', '.join(facts)})" if facts else "")
+            + f"; {self.advice}" * bool(self.advice)
+        )
 
 
 class NotSettledError(AssertionError):
@@ -129,10 +139,32 @@ class NotSettledError(AssertionError):
             `committed`, `position`, `end`, `member` and `error` give details where they apply.
     """
 
-    def __init__(self, timeout_ms: int, stuck: list[Stuck]) -> None:
+    def __init__(self, timeout_ms: int, stuck: list[Stuck], is_progressing: bool = False) -> None:
         details = "\n".join(f"  {problem}" for problem in stuck)
-        super().__init__(f"the cluster did not settle within {timeout_ms / 1000:g} s:\n{details}")
+        limit = f"{timeout_ms / 1000:g} s"
+        if is_progressing:
+            limit = f"{TIMEOUTS_MAX} times the timeout of {limit}, although it was still making progress"
+        super().__init__(f"the cluster did not settle within {limit}:\n{details}")
         self.stuck = stuck
+
+
+class Progress:
+    """Recognizes progress in the results of successive checks. Only a state that is new counts, so a loop does not."""
+
+    def __init__(self) -> None:
+        self._seen: set[object] = set()
+        self._unfinished: set[tuple[str | None, TopicPartition]] = set()
+
+    def has_advanced(self, stuck: Iterable[Stuck]) -> bool:
+        """Return whether a group has read, committed or finished more of a partition. New records are no progress."""
+        offsets = {
+            (one.group, one.partition): (one.committed, one.position) for one in stuck if one.partition
+        }
+        states = {*offsets.items(), *((place, "finished") for place in self._unfinished - offsets.keys())}
+        self._unfinished = set(offsets)
+        has_advanced = not states <= self._seen
+        self._seen |= states
+        return has_advanced
 
 
 def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str] | None = None) -> None:
@@ -157,7 +189,8 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
 
     Args:
         cluster: The cluster to wait for.
-        timeout: Maximum time to wait, in seconds.
+        timeout: Maximum time to wait without progress, in seconds. Progress is a read, a commit or a finished job.
+            The whole call takes at most six times as long.
         groups: The consumer groups and share groups to wait for. They do not have to exist yet. By default
             the call waits for all groups, and if there are none, for the first one to appear.
 
@@ -190,7 +223,9 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
                 allowed="names of groups",
             )
     clock = backend.runtime.clock
-    begun_us, deadline_ms = clock.monotonic_us(), clock.monotonic_ms() + timeout_ms
+    begun_us = clock.monotonic_us()
+    begun_ms = advanced_ms = clock.monotonic_ms()
+    progress = Progress()
     brokers = backend if isinstance(backend, BrokerCluster) else None
     changes = Poller(backend) if brokers is None else ChangeWatcher(brokers)
     queues = QueueCheck(cluster, groups, timeout_ms)
@@ -216,13 +251,19 @@ def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str
             except StreamlogError as error:  # a coordinator or a leader is being replaced
                 backend.check_usable()
                 stuck = [Stuck(None, f"cannot inspect the consumer groups: {error}")]
-            left_ms = deadline_ms - clock.monotonic_ms()
+            now_ms = clock.monotonic_ms()
+            if progress.has_advanced(stuck) | queues.has_advanced():
+                advanced_ms = now_ms
+            left_ms = min(advanced_ms + timeout_ms, begun_ms + TIMEOUTS_MAX * timeout_ms) - now_ms
             if not stuck or left_ms <= 0:
                 _warn_of_limits(cluster, brokers, groups)
                 if not stuck:
                     return
-                raise NotSettledError(timeout_ms, [*stuck, *_unsupported_requests(cluster)])
-            changes.wait(left_ms)
+                is_progressing = now_ms < advanced_ms + timeout_ms
+                raise NotSettledError(timeout_ms, [*stuck, *_unsupported_requests(cluster)], is_progressing)
+            if pause_ms := min(int(PAUSE_SHARE * (now_ms - begun_ms)), PAUSE_MS_MAX, left_ms):
+                backend.runtime.waiter().wait(pause_ms)
+            changes.wait(left_ms - pause_ms)
     finally:
         changes.close()
 
@@ -563,11 +604,16 @@ class _ProgressCheck:
         if reader is None:
             yield Stuck(group.group_id, why, tp, committed, None, end)
         else:
+            advice = ""
             if owner is not None and (consumer := self._consumers.get(owner.member_id)) is not None:
                 engine_of(consumer).commits.make_due()
                 engine_of(consumer).backend.wake()
+            elif view.last_stable_offset == end and (reader.position is None or reader.position >= end):
+                advice = AUTO_COMMIT  # its position is unknown between two fetches
             why += reader.doubt if committed is None else ""
-            yield Stuck(group.group_id, why, tp, committed, reader.position, end, reader.name, reader.error)
+            yield Stuck(
+                group.group_id, why, tp, committed, reader.position, end, reader.name, reader.error, advice
+            )
 
     def _reader(self, group: GroupView, tp: TopicPartition, owner: MemberView, end: int) -> _Reader:
         name = f"{owner.member_id} of client {owner.client_id!r}"
@@ -663,9 +709,9 @@ def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[Grou
         elif committed.get(tp, 0) < end and (members or tp in committed or tp not in starts):
             start = max(committed.get(tp, 0), partition.log_start_offset)
             if _has_records(cluster, tp, start):
-                yield Stuck(
-                    name, "not read and committed to the end", tp, committed.get(tp), None, end, owner
-                )
+                advice = AUTO_COMMIT if owner and tp not in readers else ""
+                why = "not read and committed to the end"
+                yield Stuck(name, why, tp, committed.get(tp), None, end, owner, advice=advice)
 
 
 def _started_consumers(cluster: Cluster, group: str) -> list[Consumer]:

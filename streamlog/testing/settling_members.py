@@ -1,30 +1,15 @@
 """The evidence for `settle` of the members that a coordinator does not list: joining ones and former ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.membership import Membership
 from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.services.internals import backend_of, consumers_of
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
-from streamlog.errors import UnsupportedOperationError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.wire.server.listener import Listener
-
-
-def listeners_of(cluster: Cluster) -> list[Listener]:
-    """Return the cluster's listeners, of which there are none if the brokers run in another process."""
-    try:
-        return list(brokers_of(cluster).listeners)
-    except UnsupportedOperationError:
-        return []
+from streamlog.testing.leaks import listeners_of
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def unfinished_joins(cluster: Cluster) -> Iterator[tuple[str, bool]]:

@@ -7,11 +7,9 @@ A job that changes its state during a check is not missed:
  3. A job that a handler adds is a write to a topic or a schedule, after which `settle` checks again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.broker.partitions.reading import settled_view_of
@@ -23,10 +21,9 @@ from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.testing.observing import observing
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.backends.kafka.share_copies import retries_of
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.core.replica.replica import ReplicaState
 
 RETRY_SHARE: Final = 0.9
 """The part of the timeout in which retries are awaited. The rest is left for their handlers."""
@@ -40,6 +37,9 @@ class QueueCheck:
         self._cluster, self._groups, self._clock = cluster, groups, runtime_of(cluster).clock
         self._deadline_ms = self._clock.monotonic_ms() + timeout_ms
         self._retries_until_ms = self._clock.wall_ms() + RETRY_SHARE * timeout_ms
+        self._finished: dict[str, int] = {}
+        """For each queue, the highest number of its records that a check has found to be neither waiting nor running."""
+        self._reported = 0
 
     @property
     def _left_ms(self) -> int:
@@ -66,11 +66,20 @@ class QueueCheck:
             elif why:
                 yield name, why
 
+    def has_advanced(self) -> bool:
+        """Return whether the checks since the last call have found more finished jobs."""
+        before, self._reported = self._reported, sum(self._finished.copy().values())
+        return self._reported > before
+
     def _reason(self, name: str) -> str:
         group = self._cluster.share_group(name)
+        topics = group.topics
+        enqueued = sum(view.high_watermark for topic in topics for view in self._views(topic))
         with observing():
             status = unfinished_status(group)
-        for topic in [schedule_name(name), *group.topics]:
+        finished = enqueued - status.waiting - (status.running or 0)
+        self._finished[name] = max(finished, self._finished.get(name, 0))
+        for topic in [schedule_name(name), *topics]:
             if any(view.last_stable_offset < view.high_watermark for view in self._views(topic)):
                 return f"waits for an open transaction in topic {topic!r}"
         if status.waiting or status.running:
@@ -85,8 +94,6 @@ class QueueCheck:
     def _retries_soon(self, name: str) -> bool:
         groups = admin_of(self._cluster).share_groups()
         if not isinstance(groups, LocalShareGroups):
-            from streamlog.backends.kafka.share_copies import retries_of
-
             return self._is_soon(retries_of(self._cluster, name).status().next_due_ms)
         return any(
             view.released or view.running or self._is_soon(view.next_due_ms)

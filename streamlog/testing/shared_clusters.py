@@ -1,11 +1,9 @@
 """`SharedCluster`, the value of the fixtures `streamlog_module` and `streamlog_session`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.cluster.addresses import Addresses
 from streamlog.errors import StreamlogError
@@ -13,10 +11,9 @@ from streamlog.errors.wording import plural
 from streamlog.testing.fixtures import fresh_cluster
 from streamlog.testing.moving_clock import MovingClock
 from streamlog.testing.observing import observing
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.testing.request_faults import Faults
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.testing.emptying import empty
+lazy from streamlog.testing.request_faults import Faults
 
 
 class SharedCluster(Addresses):
@@ -35,8 +32,6 @@ class SharedCluster(Addresses):
     @cached_property
     def faults(self) -> Faults:
         """Fault injection for its clients."""
-        from streamlog.testing.request_faults import Faults
-
         return Faults(self.cluster)
 
     def reset(self, *, keep_topics: bool = False, keep_state: bool = False) -> None:
@@ -53,8 +48,6 @@ class SharedCluster(Addresses):
             IllegalStateError: A consumer is still in its group, and `keep_topics` is false. Or a running service
                 has stores or periodic jobs, and `keep_state` is false; then nothing has been deleted.
         """
-        from streamlog.testing.emptying import empty
-
         with suppress(KeyError):
             vars(self)["faults"].clear()
         empty(self.cluster, keep_topics, keep_state)

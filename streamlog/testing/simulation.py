@@ -23,8 +23,6 @@ Sources: FoundationDB's and TigerBeetle's simulators (one thread, one seed); etc
 Not implemented: preemption between waits; event loops (`streamlog.aio` runs its turns in a thread pool).
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -5,14 +5,10 @@ Once an actor has been woken or has timed out, the scheduler can run it by relea
 running actor modifies these objects.
 """
 
-from __future__ import annotations
-
 import math
 import threading
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from streamlog.testing.simulation import Simulation
+lazy from streamlog.testing.simulation import Simulation
 
 
 class Actor:

@@ -1,11 +1,8 @@
 """A test driver for streams applications, which uses the real engine on an in-memory cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Self
 
 from msgspec.structs import replace
 
@@ -15,6 +12,7 @@ from streamlog.client.record_serdes import RecordSerializer
 from streamlog.client.services.internals import internal_producer, use_registry_of
 from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.config.durations import Duration, duration_ms
+from streamlog.dates import datetime
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import HeadersLike, Record, TopicPartition
@@ -23,13 +21,9 @@ from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.testing.records import deserialized
 from streamlog.testing.topology_formats import TopicFormats
 from streamlog.testing.topology_partitions import declared_partitions, input_partitions
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.client.schema_registry import SchemaRegistry
-    from streamlog.streams.app import Streams
-    from streamlog.streams.running.views import StoreView
+lazy from streamlog.client.schema_registry import SchemaRegistry
+lazy from streamlog.streams.app import Streams
+lazy from streamlog.streams.running.views import StoreView
 
 
 class TopologyDriver:

@@ -1,11 +1,9 @@
 """Encode the records that `TopologyDriver` sends, and decode those that it reads, in an application's formats."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -16,11 +14,9 @@ from streamlog.streams.rows.formats import ComputedKeys, Format
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.running.topics import input_formats, input_key_formats
 from streamlog.values.keys import NULL_KEY, string_or_bytes, written_key
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.record import Record
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 _WINDOWED: Final = re.compile(rb"(.*)(@-?\d+(?:--?\d+)?)", re.DOTALL)
 

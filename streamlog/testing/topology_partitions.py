@@ -1,18 +1,13 @@
 """The partition counts of an application's real topics, for `TopologyDriver`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.services.internals import images_of, is_remote
 from streamlog.errors import ConfigError
 from streamlog.streams.running.topics import input_topics
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def declared_partitions(program: RunnableProgram) -> dict[str, int]:

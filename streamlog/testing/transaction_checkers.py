@@ -3,11 +3,9 @@
 Sources: the anomalies that Adya's read committed rules out (G1a aborted reads, G1b intermediate reads).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local.membership import Membership
 from streamlog.client.consuming.consumer import engine_of
@@ -15,10 +13,8 @@ from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.transaction.transaction import State, decode_value
 from streamlog.format.batch import ControlType, parse_batch
 from streamlog.testing.checkers import Checker, CommittedBatch, ReplicaChange
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.record import Record
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.record import Record
 
 
 class ExactlyOnce(Checker):

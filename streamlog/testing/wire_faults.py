@@ -5,11 +5,9 @@
 Source: Kafka AbstractRequest.getErrorResponse, which returns the same error for every requested item.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.errors import CommitFailedError, StreamlogError, UnknownMemberIdError
 from streamlog.testing.group_faults import MEMBER_ERRORS, remove_rejected_member
@@ -17,10 +15,8 @@ from streamlog.wire.handlers.administration import alter_log_dirs_response
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import APIS, Message
 from streamlog.wire.protocol.schema import Field, read_message
-
-if TYPE_CHECKING:
-    from streamlog.testing.request_faults import Fault, Faults
-    from streamlog.wire.server.listener import Listener
+lazy from streamlog.testing.request_faults import Fault, Faults
+lazy from streamlog.wire.server.listener import Listener
 
 PRODUCE: Final = 0
 FETCH: Final = 1
@@ -106,8 +102,13 @@ class FaultyRequests:
         return None
 
     def _reject(self, exchange: Exchange, error: StreamlogError, topic: str | None) -> None:
-        if exchange.api_key == PRODUCE and exchange.message["acks"] == 0:
-            return exchange.drop(f"injected fault with acks=0: {error}")
+        if exchange.api_key == PRODUCE:
+            count = sum(
+                len(part["partition_data"]) for part in split_by_topic(exchange, topic)[0]["topic_data"]
+            )
+            exchange.listener.cluster.request_times.produced.failed(error, count)
+            if exchange.message["acks"] == 0:
+                return exchange.drop(f"injected fault with acks=0: {error}")
         if exchange.api_key == METADATA:  # the response still lists the brokers
             return self._handle(
                 ExchangeProxy(

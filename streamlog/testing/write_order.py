@@ -5,25 +5,21 @@ a producer batches by partition. So each send is numbered, in memory. Topics are
 application may open its directory for each write.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import wraps
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.client.producing import write_hooks
 from streamlog.client.producing.producer import Producer, backend_of
 from streamlog.client.producing.producer_batch import SendFuture
 from streamlog.client.services import internals
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
 
 SENDS_MAX: Final = 20_000
 """The records of one producer that are numbered between two drains. A test of throughput pays for no more."""

@@ -1,7 +1,5 @@
 """Compute the geometry of charts. `templates/charts.html` draws it as SVG."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
@@ -18,7 +16,7 @@ _TIME_STEPS: Final = (
     *(days * DAY_MS for days in (1, 2, 7, 14, 30, 91, 182, 365)),
 )
 
-Points = Sequence[tuple[float, float | None]]
+type Points = Sequence[tuple[float, float | None]]
 Format = Callable[[float | None], str]
 
 

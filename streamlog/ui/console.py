@@ -1,19 +1,14 @@
 """The `Console` class, which serves the pages of one cluster on 127.0.0.1."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from html import escape
-from typing import TYPE_CHECKING, Final
+from typing import Final, Self
 
 from streamlog.errors import ConfigError
 from streamlog.runtime.http_server import HttpServer, require
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog import Cluster
-    from streamlog.ui.site import OpenForChanges
+lazy from streamlog import Cluster
+lazy from streamlog.ui.server import create_application
+lazy from streamlog.ui.site import OpenForChanges, Site
 
 FEATURE: Final = "the web console"
 THREADS: Final = 8
@@ -39,9 +34,6 @@ class Console:
                     f"invalid {option}={value!r}: expected True or False", option=option, value=value
                 )
         require("flask", FEATURE, "ui")
-        from streamlog.ui.server import create_application
-        from streamlog.ui.site import Site
-
         self.site = Site(
             cluster,
             location,

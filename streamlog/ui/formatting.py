@@ -1,7 +1,5 @@
 """Format numbers, sizes, durations and times for display. Every function shows `None` as a dash."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from functools import lru_cache

@@ -3,10 +3,8 @@
 A job lives as long as a page polls it. It is cancelled and removed 30 seconds after the last poll.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from werkzeug.exceptions import HTTPException
 
@@ -75,9 +73,6 @@ class Job:
             self.is_done = True
 
 
-JobT = TypeVar("JobT", bound=Job)
-
-
 class Jobs:
     """The jobs of one console, by key."""
 
@@ -95,7 +90,7 @@ class Jobs:
             job.polled_ms = self._clock.monotonic_ms()
         return job
 
-    def get(
+    def get[JobT: Job](
         self, key: Hashable, create: Callable[[], JobT], is_outdated: Callable[[JobT], bool] = lambda _: False
     ) -> JobT:
         """Return the job with this key. Start a new one if there is none or it is outdated.

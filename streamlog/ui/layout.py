@@ -8,8 +8,6 @@
 The result depends only on the graph, so nodes move only when the graph changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from graphlib import TopologicalSorter
@@ -27,8 +25,8 @@ WIDTH_MIN: Final = 1186
 SWEEPS: Final = 4
 HUB_NEIGHBORS: Final = 10
 
-Edge = tuple[str, str]
-Neighbors = Mapping[Hashable, list[Hashable]]
+type Edge = tuple[str, str]
+type Neighbors = Mapping[Hashable, list[Hashable]]
 
 
 class Route(NamedTuple):

@@ -1,14 +1,13 @@
 """Choose the horizontal axis and the series for a chart of a SQL result."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence
-from datetime import UTC, date, datetime
+from datetime import UTC
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from streamlog.dates import date, datetime
 from streamlog.ui.browsing.values import as_text
 from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
 from streamlog.ui.formatting import compact, number, timestamp, visible
@@ -22,7 +21,7 @@ SERIES_COLORS: Final = (*COLORS, "bad", "lime", "pink", "gray")
 _EPOCH_COLUMNS: Final = ("rowtime", "windowstart", "windowend")
 _ISO_MONTH: Final = re.compile(r"\d{4}-\d\d\b")
 
-Rows = Sequence[Sequence[Any]]
+type Rows = Sequence[Sequence[Any]]
 
 
 class Drawing(NamedTuple):

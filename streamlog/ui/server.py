@@ -8,8 +8,6 @@ Invariants:
  4. Pages load nothing from other origins, and have no inline scripts or styles.
 """
 
-from __future__ import annotations
-
 from hmac import compare_digest
 from typing import Any, Final
 

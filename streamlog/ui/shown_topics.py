@@ -3,8 +3,6 @@
 They follow the secret in the form token, as a hash of each topic's name and a hash of its name and id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from zlib import crc32
 

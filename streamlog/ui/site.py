@@ -1,7 +1,5 @@
 """The state that all pages of one console share, and the rules for changing the cluster."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -22,7 +20,7 @@ from streamlog.ui.sampling.sampler import Sampler
 from streamlog.ui.shown_topics import recreated_topics
 
 NOTICES_MAX: Final = 20
-OpenForChanges = Callable[[], AbstractContextManager[Cluster]]
+type OpenForChanges = Callable[[], AbstractContextManager[Cluster]]
 
 
 class Notice(NamedTuple):

@@ -12,8 +12,6 @@ constraints, aliases and validators. They have the kinds of shapes, and these:
 These structs are stored as JSON, so add fields only with a default. A reader treats an unknown kind as `any`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 

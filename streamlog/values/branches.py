@@ -1,7 +1,5 @@
 """The value of a record in a union, if its fields do not show which record it is."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The bytecode of an application's functions."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterator
 from types import CodeType

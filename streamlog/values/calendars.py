@@ -1,13 +1,12 @@
 """The days, weeks and months of a time zone."""
 
-from __future__ import annotations
-
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from typing import Final
 
 import msgspec
 
-from streamlog.values.zones import zone_of
+from streamlog.dates import date, datetime
+lazy from streamlog.values.zones import zone_of
 
 DAY_MS: Final = 86_400_000
 CLOCK_CHANGE_MS_MAX: Final = 3 * 3_600_000

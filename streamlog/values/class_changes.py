@@ -1,7 +1,5 @@
 """Compare two versions of a class, to find out whether the records of the earlier one must be checked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
@@ -20,12 +18,12 @@ _UPPER_BOUNDS: Final = ("lt", "le", "max_length", "max_digits", "decimal_places"
 
 def is_widening(earlier: Encoding, later: Encoding) -> bool:
     """Return True only if the later type reads all data of the earlier one, with the same result each time."""
-    old = _types(earlier, later)
-    new = _types(later, earlier)
+    old = comparable_types(earlier, later)
+    new = comparable_types(later, earlier)
     return _Comparison(old, new).covers(old[0], new[0])
 
 
-def _types(encoding: Encoding, other: Encoding) -> Types:
+def comparable_types(encoding: Encoding, other: Encoding) -> Types:
     """Return the types of a declaration. A dataclass gets the tag by which the other's union knows it."""
     types = encoding.types
     if encoding.dataclass in other.members:
@@ -121,25 +119,35 @@ def _varying_fields(
 ) -> Iterator[tuple[str, AcceptedField]]:
     if not isinstance(value, (dict, list)):
         return
+    if (record := matching_record(value, accepted, types)) is not None:
+        for field in record.fields:
+            if items := stored_items(value, field):
+                yield from _varying_fields(items[0], field.type, types, f"{path}{field.name}.")
+            elif field.default_varies:
+                yield path + field.name, field
+        return
     for option in alternatives(accepted, types):
         if option.kind in ("array", "map"):
             for item in value.values() if isinstance(value, dict) else value:
                 yield from _varying_fields(item, option.parts[-1], types, path)
-        elif option.kind == "record" and isinstance(value, dict) and not option.has_validator:
-            row = {
-                name.upper(): item for name, item in value.items()
-            }  # an import may have another letter case
-            pairs = [
-                (field, [row[name] for name in map(str.upper, (field.name, *field.aliases)) if name in row])
-                for field in option.fields
-            ]
-            if not any(_excludes(field, items) for field, items in pairs):
-                for field, items in pairs:
-                    if items:
-                        yield from _varying_fields(items[0], field.type, types, f"{path}{field.name}.")
-                    elif field.default_varies:
-                        yield path + field.name, field
-                return
+
+
+def matching_record(value: Any, accepted: Accepted, types: Types) -> Accepted | None:
+    """Return the class as which a type reads decoded JSON. One whose own code gets the data first does not count."""
+    for option in alternatives(accepted, types) if isinstance(value, dict) else ():
+        is_plain = option.kind == "record" and not option.has_validator
+        if is_plain and not any(_excludes(field, stored_items(value, field)) for field in option.fields):
+            return option
+    return None
+
+
+def stored_items(row: Any, field: AcceptedField) -> list[Any]:
+    """Return the values that an object has under a field's names. An import may have another letter case."""
+    names = (field.name, *field.aliases)
+    if items := [row[name] for name in names if name in row]:
+        return items
+    upper = {name.upper() for name in names}
+    return [item for name, item in row.items() if name.upper() in upper]
 
 
 def _excludes(field: AcceptedField, items: list[Any]) -> bool:

@@ -6,16 +6,19 @@ kinds that it supports, in order, because a class can be of several: a pydantic 
 The types that a decoder accepts come from that decoder instead; see `class_types`.
 """
 
-from __future__ import annotations
-
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import attrgetter
-from typing import Any, Final, Literal, NamedTuple, get_type_hints
+from types import SimpleNamespace
+from typing import Any, Final, Literal, NamedTuple, get_args, get_origin, get_type_hints
+lazy from dataclasses import MISSING, fields
 
 import msgspec
+from msgspec._utils import get_typeddict_info  # type: ignore[attr-defined]
 
+from streamlog.values.annotations import alias_value, annotations_of, is_alias, simplified, with_arguments
 from streamlog.values.pydantic_aliases import config_of, validation_paths
 
 NO_DEFAULT: Final = msgspec.NODEFAULT
@@ -30,12 +33,14 @@ class ClassKind(NamedTuple):
 
 
 def _dataclass_fields(cls: Any) -> Mapping[str, Any]:
-    from dataclasses import fields
-
     return {field.name: field for field in fields(cls)}
 
 
 def _pydantic_fields(cls: Any) -> Mapping[str, Any]:
+    if not getattr(cls, "__pydantic_complete__", True):  # it names a class that was defined after it
+        rebuild = getattr(cls, "model_rebuild", None)
+        rebuild = rebuild or partial(sys.modules["pydantic.dataclasses"].rebuild_dataclass, cls)
+        rebuild(raise_errors=False, _parent_namespace_depth=0)
     of_model = getattr(cls, "model_fields", None)
     fields: Mapping[str, Any] = cls.__pydantic_fields__ if of_model is None else of_model
     return fields
@@ -52,6 +57,8 @@ TYPED_DICT: Final = ClassKind("__required_keys__", lambda cls: dict.fromkeys(cls
 
 _DESCRIBED: Final = (PYDANTIC, STRUCT, DATACLASS, NAMED_TUPLE, TYPED_DICT)
 """The kinds that have shapes and schemas. Adding attrs would change stored descriptions and their columns."""
+_DECODED: Final = (STRUCT, DATACLASS, ATTRS, NAMED_TUPLE, TYPED_DICT)
+"""The kinds that msgspec decodes."""
 _COMPARED: Final = (DATACLASS, ATTRS, STRUCT, PYDANTIC)
 """The kinds whose instances are compared field by field. The others are compared as tuples and dicts."""
 _IDENTIFIED: Final = (DATACLASS_WITH_PSEUDO_FIELDS, STRUCT, PYDANTIC)
@@ -69,8 +76,8 @@ def kind_of(cls: object, *kinds: ClassKind) -> ClassKind | None:
 def declared_fields(cls: object, *kinds: ClassKind) -> Mapping[str, Any]:
     """Return the fields of a class by attribute name. The result is empty unless it is of one of the kinds.
 
-    Each value is the library's own field object, or None if it keeps none. Nothing is resolved or cached, so the class
-    may refer to one that is not defined yet.
+    Each value is the library's own field object, or None if it keeps none. Nothing is cached, so the class may refer
+    to one that is not defined yet.
     """
     kind = kind_of(cls, *kinds)
     return kind.list_fields(cls) if kind else {}
@@ -100,17 +107,54 @@ def has_fields(cls: object) -> bool:
     return isinstance(cls, type) and kind_of(cls, *_DESCRIBED) is not None
 
 
+def field_annotations(of_type: Any) -> Mapping[str, Any]:
+    """Return the annotations of a class that msgspec decodes, by attribute. Raise NameError for an unknown name."""
+    return annotations_of(of_type, tuple(declared_fields(get_origin(of_type) or of_type, *_DECODED)))
+
+
+def decoded_type(annotation: Any) -> Any:
+    """Prepare the classes in an annotation for msgspec, and return the type to pass to it.
+
+    Raises:
+        NameError: The annotation of a field has an unknown name.
+        TypeError: An alias is recursive.
+    """
+    classes = set()
+
+    def prepare(part: Any, aliases: tuple[Any, ...]) -> None:
+        cls = get_origin(part) or part
+        if part in aliases:
+            raise TypeError(f"only a pydantic model can have the recursive alias {part}, so use Any")
+        if is_alias(part):
+            prepare(alias_value(part), (*aliases, part))
+        elif isinstance(cls, type) and kind_of(cls, PYDANTIC, *_DECODED) in _DECODED and part not in classes:
+            classes.add(part)
+            for field in field_annotations(part).values():
+                prepare(field, ())
+        else:
+            for argument in get_args(part):
+                prepare(argument, aliases)
+
+    simple = simplified(annotation)
+    prepare(simple, ())
+    return simple
+
+
 @lru_cache(1024)
-def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
-    """Return the fields of a class for which `has_fields` is true. Raise NameError for an unknown annotation."""
+def fields_of_class(of_type: Any) -> tuple[ClassField, ...]:
+    """Return the fields of a class for which `has_fields` is true, or of such a class with arguments.
+
+    Raise NameError for an unknown annotation.
+    """
+    cls = get_origin(of_type) or of_type
     kind = kind_of(cls, *_DESCRIBED)
     if kind is PYDANTIC:
-        return tuple(
-            _resolved_pydantic_field(cls, name, info) for name, info in declared_fields(cls, PYDANTIC).items()
-        )
-    if issubclass(cls, msgspec.Struct):
-        return _resolved_struct_fields(cls)
-    hints = get_type_hints(cls, localns={cls.__name__: cls})
+        fields = [_resolved_pydantic_field(cls, *item) for item in declared_fields(cls, PYDANTIC).items()]
+        return tuple(own._replace(annotation=with_arguments(own.annotation, of_type)) for own in fields)
+    hints = field_annotations(of_type)
+    if kind is STRUCT:
+        return _resolved_struct_fields(cls, hints)
+    hints = get_type_hints(SimpleNamespace(__annotations__=hints))  # without `Annotated`
     if kind is DATACLASS:
         return tuple(
             ClassField(name, name, hints[name], _dataclass_default(field))
@@ -126,9 +170,14 @@ def _resolved_pydantic_field(cls: Any, name: str, info: Any) -> ClassField:
     return ClassField(name, _readable_name(cls, name, info), info.annotation, default, tuple(info.metadata))
 
 
-def _resolved_struct_fields(cls: Any) -> tuple[ClassField, ...]:
+def _resolved_struct_fields(cls: Any, hints: Mapping[str, Any]) -> tuple[ClassField, ...]:
     fields = tuple(
-        ClassField(field.name, field.encode_name, field.type, _default(field.default, field.default_factory))
+        ClassField(
+            field.name,
+            field.encode_name,
+            hints.get(field.name, Any),
+            _default(field.default, field.default_factory),
+        )
         for field in msgspec.structs.fields(cls)
     )
     config = cls.__struct_config__
@@ -139,8 +188,6 @@ def _resolved_struct_fields(cls: Any) -> tuple[ClassField, ...]:
 
 
 def _dataclass_default(field: Any) -> Any:
-    from dataclasses import MISSING
-
     return _default(NO_DEFAULT if field.default is MISSING else field.default, field.default_factory)
 
 
@@ -161,22 +208,35 @@ def is_required(cls: Any, field: ClassField) -> bool:
     """Return whether a class rejects data without a field, which then has neither a default nor a factory."""
     if field.default is not NO_DEFAULT:
         return False
+    cls = get_origin(cls) or cls
     if kind_of(cls, PYDANTIC):
         return bool(declared_fields(cls, PYDANTIC)[field.attribute].is_required())
-    return field.attribute in _required_attributes(cls)
+    return field.attribute not in _omittable_attributes(cls)
 
 
 @lru_cache(1024)
-def _required_attributes(cls: Any) -> set[str]:
-    info: Any = msgspec.inspect.type_info(cls)
-    return {field.name for field in info.fields if field.required}
+def _omittable_attributes(cls: Any) -> set[str]:
+    """Return the fields of a class that data may lack although they have no constant default."""
+    if kind_of(cls, *_DESCRIBED) is TYPED_DICT:
+        hints, required = get_typeddict_info(cls)
+        return set(hints) - set(required)
+    return set(_factories(cls))
+
+
+def _factories(cls: Any) -> dict[str, Any]:
+    if kind_of(cls, STRUCT):
+        fields = {field.name: field for field in msgspec.structs.fields(cls)}
+    else:
+        fields = dict(declared_fields(cls, PYDANTIC, DATACLASS))
+    return {name: own.default_factory for name, own in fields.items() if callable(own.default_factory)}
 
 
 def default_factories(cls: Any) -> list[Any]:
     """Return the default factories of a class of any kind. Raise TypeError if msgspec rejects its annotations."""
+    if not kind_of(cls, ATTRS):
+        return list(_factories(cls).values())
     info: Any = msgspec.inspect.type_info(cls)
-    fields = declared_fields(cls, PYDANTIC).values() if kind_of(cls, PYDANTIC) else info.fields
-    return [field.default_factory for field in fields if callable(field.default_factory)]
+    return [field.default_factory for field in info.fields if callable(field.default_factory)]
 
 
 @lru_cache(1024)

@@ -4,12 +4,10 @@ An unchanged class must keep its shape, or it would conflict with its stored des
 in `written_shapes`.
 """
 
-from __future__ import annotations
-
 from collections import abc, deque
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import date, datetime, time
+from datetime import time
 from decimal import Decimal
 from enum import Enum
 from itertools import count
@@ -20,6 +18,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.dates import date, datetime
 from streamlog.values.class_fields import (
     DATACLASS,
     fields_of_class,
@@ -69,6 +68,8 @@ class _Path(NamedTuple):
     depth_max: float
     fields_max: float
     counter: Iterator[int]
+    collections: tuple[Any, ...] = ()
+    """The collections that enclose it within the last class. A recursive alias makes one contain itself."""
 
 
 def encoding_of_type(format: str, annotation: Any) -> Encoding:
@@ -155,12 +156,17 @@ def _shape(annotation: Any, outer: _Path) -> TypeShape:
         return _shape(annotation.__supertype__, outer)
     if origin is Literal:
         return _union([_shape(type(value), outer) for value in arguments if value is not None])
+    if annotation in outer.collections or annotation in outer.classes:
+        return ANY
+    inner = outer._replace(collections=(*outer.collections, annotation))
     if origin in _ARRAYS:
-        elements = [_shape(argument, outer) for argument in arguments if argument is not ...]
+        elements = [_shape(argument, inner) for argument in arguments if argument is not ...]
         return TypeShape("array", elements[0] if len(elements) == 1 else _union(elements))
     if origin in _MAPS and arguments:
-        return TypeShape("map", _shape(arguments[1], outer))
-    if origin is not None or not isinstance(annotation, type) or annotation in outer.classes:
+        return TypeShape("map", _shape(arguments[1], inner))
+    if has_fields(origin):
+        return _record(annotation, outer)
+    if origin is not None or not isinstance(annotation, type):
         return ANY
     if issubclass(annotation, Enum):
         return _union([_shape(type(member.value), outer) for member in annotation])
@@ -173,13 +179,14 @@ def _shape(annotation: Any, outer: _Path) -> TypeShape:
     return TypeShape(next((kind for cls, kind in _KINDS.items() if issubclass(annotation, cls)), "any"))
 
 
-def _record(cls: Any, outer: _Path) -> TypeShape:
+def _record(of_type: Any, outer: _Path) -> TypeShape:
+    cls = get_origin(of_type) or of_type
     is_array = issubclass(cls, tuple) or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
     if is_array or getattr(cls, "__pydantic_root_model__", False) or len(outer.classes) >= outer.depth_max:
         return ANY
-    if any(next(outer.counter) > outer.fields_max for _ in fields_of_class(cls)):
+    if any(next(outer.counter) > outer.fields_max for _ in fields_of_class(of_type)):
         raise _TooLarge
-    inner = outer._replace(classes=(*outer.classes, cls))
+    inner = outer._replace(classes=(*outer.classes, of_type), collections=())
     fields = [
         Field(
             field.name,
@@ -187,7 +194,7 @@ def _record(cls: Any, outer: _Path) -> TypeShape:
             json_form(field.default, _outline_hook),
             is_required=is_required(cls, field),
         )
-        for field in fields_of_class(cls)
+        for field in fields_of_class(of_type)
     ]
     fields += [
         Field(info.alias or name, _shape(info.return_type, inner))

@@ -1,24 +1,23 @@
 """Derive the `accepted_types` of a Python type from the library that decodes it, which is msgspec or pydantic."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Hashable
-from datetime import date, datetime
 from enum import Enum, Flag
 from typing import Any, Final, get_origin
 
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.dates import date, datetime
 from streamlog.runtime.frozen_dates import real_class
 from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField, alternatives
+from streamlog.values.class_fields import decoded_type
 from streamlog.values.dataclass_unions import TAG, tags_of
 from streamlog.values.defaults import EXTERNAL, json_form, stable_default
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
 from streamlog.values.pydantic_aliases import validation_paths
-from streamlog.values.pydantic_serializers import Schema, serialized, written_type
 from streamlog.values.text_classes import text_class_name
+lazy from streamlog.values.pydantic_serializers import Schema, serialized, written_type
 
 _KINDS: Final = {
     "none": "null", "bool": "boolean", "int": "long", "float": "double", "str": "string", "bytes": "bytes",
@@ -44,7 +43,7 @@ def accepted_by(annotation: Any) -> tuple[Accepted, ...]:
     elif all(map(is_pydantic, classes)):
         root = _Pydantic(found).type_of(pydantic_adapter(annotation).core_schema, {})
     else:
-        root = _of_msgspec(msgspec.inspect.type_info(annotation), found)
+        root = _of_msgspec(msgspec.inspect.type_info(decoded_type(annotation)), found)
     return root, *found.types[1:]
 
 
@@ -94,7 +93,7 @@ def _field(
 
 
 def _tagged(cls: Any, tag: str, classes: _Classes) -> Accepted:
-    record = _record(msgspec.inspect.type_info(cls), classes)
+    record = _record(msgspec.inspect.type_info(decoded_type(cls)), classes)
     fields = [field for field in record.fields if field.name != TAG]
     return replace(
         record, fields=(AcceptedField(TAG, Accepted("enum", values=(tag,))), *fields), keeps_order=False

@@ -4,15 +4,19 @@ Each object starts with the name of its class, as in `{"type":"Deposit","cents":
 written in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 import msgspec
 
-from streamlog.values.class_fields import DATACLASS, DATACLASS_WITH_PSEUDO_FIELDS, declared_fields, kind_of
+from streamlog.values.class_fields import (
+    DATACLASS,
+    DATACLASS_WITH_PSEUDO_FIELDS,
+    declared_fields,
+    fields_of_class,
+    kind_of,
+)
 from streamlog.values.foreign_types import declared_class, is_pydantic
 
 TAG: Final = "type"
@@ -41,7 +45,7 @@ def tags_of(classes: tuple[Any, ...]) -> dict[type, str]:
 def _tag_of(cls: Any) -> str:
     if TAG not in declared_fields(cls, DATACLASS_WITH_PSEUDO_FIELDS):
         return str(cls.__name__)
-    annotation = get_type_hints(cls)[TAG]
+    annotation = next((field.annotation for field in fields_of_class(cls) if field.name == TAG), None)
     if get_origin(annotation) is not Literal or list(map(type, get_args(annotation))) != [str]:
         raise TypeError(
             f"a union writes the class name in {TAG!r}, so the field {cls.__name__}.{TAG} must be renamed or be a "

@@ -5,14 +5,12 @@ numbers. So a factory is called only if its code refers to nothing but data and 
 Its result is discarded if it turns out to read the environment or a file, because that may be a secret.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy, deepcopy
-from datetime import date, time, timedelta, tzinfo
+from datetime import time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -24,12 +22,13 @@ from uuid import UUID
 
 import msgspec
 
-from streamlog.values.bytecode import instructions_of
+from streamlog.dates import date
 from streamlog.values.class_fields import ATTRS, default_factories, has_fields, kind_of
 from streamlog.values.foreign_types import encode_hook
-from streamlog.values.outside_reads import observed_call
+lazy from streamlog.values.bytecode import instructions_of
+lazy from streamlog.values.outside_reads import observed_call
 
-EXTERNAL: Final = object()
+EXTERNAL = sentinel("EXTERNAL")
 """Takes the place of a default that comes from the environment or a file."""
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque, dict)
 _DATA: Final = (

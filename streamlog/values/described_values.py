@@ -1,7 +1,5 @@
 """Decode keys and values with only the description of their topic, in a process that lacks their classes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
@@ -13,10 +11,10 @@ from uuid import UUID
 import msgspec
 
 from streamlog.values.descriptions import Encoding
-from streamlog.values.keys import KEY_ENCODER, in_order, text_of, value_of
 from streamlog.values.numbers import DECODER
 from streamlog.values.shapes import Convert, TypeShape, each_item, from_json, to_json
 from streamlog.values.times import EPOCH
+lazy from streamlog.values.keys import KEY_ENCODER, in_order, text_of, value_of
 
 BINARY_FORMATS: Final = ("int64", "msgpack")
 UNDECODABLE: Final = (ValueError, msgspec.DecodeError, RecursionError)

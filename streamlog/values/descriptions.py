@@ -15,8 +15,6 @@ These structs are stored as JSON, so add fields only with a default. A reader tr
 as `custom`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -27,7 +25,7 @@ from streamlog.values.accepted_types import Accepted, Types, implied_by, with_ta
 from streamlog.values.calendars import Calendar
 from streamlog.values.inexact_parts import InexactPart, inexact_parts
 from streamlog.values.shapes import ANY, Field, TypeShape
-from streamlog.values.written_shapes import WrittenShapes
+lazy from streamlog.values.written_shapes import WrittenShapes
 
 TABLE: Final = "table"
 """The kind of a topic in which a record replaces the earlier one with its key."""
@@ -227,11 +225,13 @@ def contradiction(earlier: Description, later: Description) -> str | None:
     assert earlier.key and earlier.value and later.key and later.value
     if earlier.kind != later.kind:
         return f"table={earlier.kind == TABLE}, not table={later.kind == TABLE}"
-    if str(earlier.key) != str(later.key):
+    # The shape of one class can be more precise than the one that an earlier release has stored for it.
+    has_same_key = bool(later.key.accepted) and earlier.key.accepted == later.key.accepted
+    if earlier.key.format != later.key.format or (not has_same_key and str(earlier.key) != str(later.key)):
         return f"keys as {earlier.key}, not {later.key}"
     if earlier.value.format != later.value.format:
         return f"values as {earlier.value}, not {later.value}"
-    for _, old, new in _counterparts(earlier.key, later.key):
+    for _, old, new in () if has_same_key else _counterparts(earlier.key, later.key):
         # Any change to the fields of a key changes its bytes, and so its partition and its row.
         if _signature(old) != _signature(new):
             return f"keys of type {_signature(old)}, not {_signature(new)}"

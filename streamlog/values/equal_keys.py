@@ -4,11 +4,9 @@ Other writers may store 42 as `042`, or JSON with spaces. `Topic.get` compares s
 module treats two keys as equal only if `get` does, because compaction then removes the older one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
-from datetime import UTC, date, datetime
+from datetime import UTC
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -16,13 +14,14 @@ from uuid import UUID
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.values.descriptions import Encoding
 from streamlog.values.inexact_parts import InexactPart, Step
 from streamlog.values.keys import KEY_ENCODER, text_of, value_of
 from streamlog.values.numbers import trimmed
 
-Keys = Sequence[bytes | None]
-Identities = Callable[[Keys], Keys]
+type Keys = Sequence[bytes | None]
+type Identities = Callable[[Keys], Keys]
 """Returns the same bytes for equal keys. A key that cannot be decoded is returned unchanged."""
 
 _UNREADABLE: Final = (ValueError, ArithmeticError, msgspec.DecodeError, RecursionError)

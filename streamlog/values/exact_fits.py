@@ -4,8 +4,6 @@ Invariant: if a test from this module passes, `fitting.RowFitter` would neither 
 A failed test proves nothing, and types with constraints, validators or aliases have no test.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,7 +17,7 @@ from streamlog.values.descriptions import TEXT, Encoding
 from streamlog.values.scalar_fitting import TEXT_CLASSES
 from streamlog.values.text_classes import text_class_named
 
-ColumnTest = Callable[[list[bytes]], bool]
+type ColumnTest = Callable[[list[bytes]], bool]
 
 _UUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _SCALARS: Final[dict[str, Any]] = {

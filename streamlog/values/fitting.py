@@ -4,12 +4,10 @@ A row is converted without loss, or rejected. If it does not fit but its class m
 or has a validator, it is *doubtful*: it is written as it is, unless another declaration reads it for certain.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC
 from decimal import Decimal
 from functools import lru_cache
 from math import isfinite
@@ -19,11 +17,9 @@ from uuid import UUID
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.values.accepted_types import Accepted, AcceptedField, alternatives, kinds_at
-from streamlog.values.class_changes import varying_fields
-from streamlog.values.described_values import UNDECODABLE, from_text
 from streamlog.values.descriptions import Encoding, type_name
-from streamlog.values.keys import in_order
 from streamlog.values.numbers import DECODER, is_exact
 from streamlog.values.scalar_fitting import (
     CONVERSIONS,
@@ -38,6 +34,9 @@ from streamlog.values.scalar_fitting import (
 from streamlog.values.shapes import Misfit, TypeShape, to_json, unexpected, with_floats
 from streamlog.values.text_classes import parse_text, text_class_named
 from streamlog.values.times import in_utc
+lazy from streamlog.values.class_changes import varying_fields
+lazy from streamlog.values.described_values import UNDECODABLE, from_text
+lazy from streamlog.values.keys import in_order
 
 _CONTAINERS: Final[dict[str, Any]] = {"array": list, "tuple": list, "map": dict, "record": dict}
 _PLAIN: Final[dict[str, type]] = {"string": str, "long": int, "boolean": bool, "null": type(None)}

@@ -4,8 +4,6 @@ Nested classes are matched by their field or their key in a dict. For lists, see
 were written, so numbers keep all their digits.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -41,6 +39,13 @@ def may_drop_fields(old: bytes, new: bytes) -> bool:
         return False
 
 
+def may_know_more(other: Types, own: Types) -> bool:
+    """Return False if both types are one class without nested ones, and `own` has all the fields of `other`."""
+    if not (len(own) == len(other) == 2 and own[0] == other[0]):
+        return True
+    return not {field.name for field in other[1].fields} <= {field.name for field in own[1].fields}
+
+
 def with_foreign_fields(old: bytes, new: bytes, own: Types, others: Sequence[Types]) -> bytes:
     """Add the fields of `old` that are unknown to the class `own`, and that one of `others` reads."""
     document = _decode(new)
@@ -52,7 +57,11 @@ def _lacks_names(old: Any, new: Any) -> bool:
     if type(old) is not type(new) or old == new:
         return False
     if type(old) is dict:
-        return any(name not in new or _lacks_names(value, new[name]) for name, value in old.items())
+        if not old.keys() <= new.keys():
+            return True
+        return any(
+            _lacks_names(value, new[name]) for name, value in old.items() if type(value) in (dict, list)
+        )
     return type(old) is list and any(type(item) in (dict, list) for item in old)
 
 

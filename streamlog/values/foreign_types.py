@@ -3,20 +3,20 @@
 A library is only looked up in `sys.modules`, because its values cannot exist before the application imports it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Collection
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from types import UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.runtime.frozen_dates import real_class
-from streamlog.values.class_fields import DATACLASS, PYDANTIC, declared_fields, field_names
-from streamlog.values.text_classes import is_text_instance
+lazy from streamlog.values.annotations import alias_value, is_alias
+lazy from streamlog.values.class_fields import DATACLASS, PYDANTIC, declared_fields, field_names
+lazy from streamlog.values.text_classes import is_text_instance
 
 
 def is_pydantic(of_type: object) -> bool:
@@ -30,10 +30,12 @@ def pydantic_adapter(of_type: object) -> Any:
 
 
 def union_members(of_type: Any) -> tuple[Any, ...]:
-    """Return the members of a union other than None, without `Annotated` and aliases, or else the type itself."""
-    if type(of_type).__name__ == "TypeAliasType":
-        return union_members(of_type.__value__)
-    if get_origin(of_type) is Annotated:
+    """Return the members of a union other than None, without qualifiers and aliases, or else the type itself."""
+    if is_alias(of_type):
+        return union_members(alias_value(of_type))
+    if isinstance(of_type, TypeVar) and of_type.has_default():
+        return union_members(of_type.__default__)
+    if get_origin(of_type) in (Annotated, Final):
         return union_members(get_args(of_type)[0])
     if get_origin(of_type) in (Union, UnionType):
         return tuple(member for part in get_args(of_type) for member in union_members(part))

@@ -3,8 +3,6 @@
 The whole file is parsed, because the lines of a lambda or a nested function need not be valid Python by themselves.
 """
 
-from __future__ import annotations
-
 import ast
 import linecache
 import warnings

@@ -6,19 +6,18 @@ equals a tuple with the same elements.
 The bytes are part of the keys in changelogs, so they must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.values.foreign_types import encode_hook
 
-Identify = Callable[[Any], bytes]
+type Identify = Callable[[Any], bytes]
 """A function like `identity`. It must return the decimal digits of an integer."""
 _DIGITS_MAX: Final = 400
 """More digits than any float has before its decimal point."""

@@ -1,7 +1,5 @@
 """Find the decimals, timestamps and floats within a type of JSON keys. Their equal values have several spellings."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final

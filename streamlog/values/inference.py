@@ -5,17 +5,17 @@
 Nulls have no kind, and any other combination of kinds is `MIXED`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Set
-from datetime import date, datetime, time
+from datetime import time, timedelta
 from decimal import Decimal
 from types import NoneType
 from typing import Any, Final
 
+from streamlog.dates import date, datetime
+
 KINDS: Final[dict[type, str]] = {
     bool: "boolean", int: "integer", float: "double", Decimal: "decimal", str: "string", bytes: "bytes",
-    date: "date", time: "time", datetime: "timestamp", list: "array", dict: "object",
+    date: "date", time: "time", datetime: "timestamp", timedelta: "duration", list: "array", dict: "object",
 }  # fmt: skip
 LONG: Final = "long"
 """The kind of a 64-bit integer that a double may round."""

@@ -1,7 +1,5 @@
 """Read the values of an object's fields."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Replace numbers such as 3.0 with integers, in the parts of an encoded value that accept only integers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Check decoded JSON against the type that a class has declared for it."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Final
 

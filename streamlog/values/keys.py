@@ -6,17 +6,16 @@ Computed keys are stored in this form, so it must never change. Keys of other fo
 they are compared with keys of another format or schema version.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.values.foreign_types import encode_hook
 from streamlog.values.numbers import PRECISION_MAX, trimmed, with_finite_numbers
 

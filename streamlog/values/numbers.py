@@ -1,7 +1,5 @@
 """Exact arithmetic on decimals, and the comparison of numbers of different types."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from decimal import ROUND_HALF_UP, Context, Decimal
 from math import inf, isfinite

@@ -5,8 +5,6 @@ show which it was. These types are not part of the topic's description, because 
 sinks and the types that SQL returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

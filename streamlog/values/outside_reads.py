@@ -4,8 +4,6 @@ Its code does not show that, because the read may be in any method, constructor 
 call is therefore observed with a profile function.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable

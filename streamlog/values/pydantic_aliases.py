@@ -1,7 +1,5 @@
 """The names under which pydantic reads a field."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -9,11 +9,9 @@
 Readers make up for this, rather than writers, so that a model keeps its bytes and its stored records are read too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache, partial
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
@@ -38,7 +36,15 @@ class _Field(NamedTuple):
 def model_decoder(of_type: Any, format: str) -> Callable[[bytes], Any]:
     """Return the function that decodes "json" or "msgpack" to a model, or to a union of models."""
     adapter = pydantic_adapter(of_type)
-    is_asymmetric = _is_asymmetric(of_type, set())
+    if is_complete(adapter):
+        return _decoder(adapter, of_type, format)
+    # The fields of a model are unknown until the classes that it names are defined, and its first use builds it.
+    later = cache(partial(_decoder, adapter, of_type, format))
+    return lambda data: later()(data)
+
+
+def _decoder(adapter: Any, of_type: Any, format: str) -> Callable[[bytes], Any]:
+    is_asymmetric = _is_asymmetric(of_type, [])
     if format == "json" and not is_asymmetric:
         validate: Callable[[bytes], Any] = (
             adapter.validator if is_complete(adapter) else adapter
@@ -105,12 +111,14 @@ def _extra_names(cls: Any) -> list[str]:
     return [name for name in names if all(path[0] != name for field in _fields(cls) for path in field.paths)]
 
 
-def _is_asymmetric(annotation: Any, seen: set[type]) -> bool:
+def _is_asymmetric(annotation: Any, seen: list[Any]) -> bool:
     """Return whether a type includes a model that does not validate what it writes."""
     for member in union_members(annotation):
+        if member in seen:
+            continue
+        seen.append(member)
         parts = list(get_args(member))
-        if is_pydantic(member) and member not in seen:
-            seen.add(member)
+        if is_pydantic(member):
             differs = any(
                 field.is_json or [field.written_name] not in field.paths for field in _fields(member)
             )

@@ -3,23 +3,22 @@
 A return annotation is optional, and does not show whether a string is still a date that other readers can parse.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, time, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from streamlog.dates import date, datetime
 from streamlog.values.accepted_types import ANYTHING, STRING, Accepted
 from streamlog.values.scalar_fitting import CONVERSIONS, TEXT_CLASSES, UNCONVERTIBLE
 from streamlog.values.times import epoch_ms
 
-Schema = Mapping[str, Any]
+type Schema = Mapping[str, Any]
 """A core schema of pydantic, or its configuration."""
 
 _EXAMPLES: Final[dict[str, Any]] = {

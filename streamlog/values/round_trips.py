@@ -1,21 +1,27 @@
 """Compare a value with the result of writing and reading it, and find the field that is at fault."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import date, datetime
 from decimal import Decimal
 from functools import lru_cache
 from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from math import isinf
-from typing import Any, Final, NamedTuple, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin
 
 import msgspec
 
-from streamlog.values.class_fields import compared_fields, field_names
+from streamlog.dates import date, datetime
+from streamlog.values.annotations import with_arguments
+from streamlog.values.class_fields import (
+    compared_fields,
+    field_annotations,
+    field_names,
+    fields_of_class,
+    has_fields,
+    is_required,
+)
 from streamlog.values.foreign_types import (
     encode_hook,
     is_pydantic,
@@ -65,8 +71,11 @@ def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
     return None
 
 
-def keeps_values(of_type: Any) -> bool:
-    """Return whether msgspec reads a type without any hook or code of its own, and keeps values of that type."""
+def keeps_values(of_type: Any, *, is_flat: bool = False) -> bool:
+    """Return whether msgspec reads a type without any hook or code of its own, and keeps values of that type.
+
+    With `is_flat`, the type must also contain no class with fields, other than itself.
+    """
     info = msgspec.inspect
     scalars = (
         info.NoneType, info.BoolType, info.IntType, info.FloatType, info.StrType, info.BytesType, info.DecimalType,
@@ -76,6 +85,8 @@ def keeps_values(of_type: Any) -> bool:
     def keeps(part: Any, outer: tuple[type, ...]) -> bool:
         if isinstance(part, (info.DataclassType, info.StructType)):
             cls = part.cls
+            if is_flat and cls is not of_type:
+                return False
             is_plain = field_names(cls) is not None and not hasattr(cls, "__post_init__") and cls not in outer
             return is_plain and all(keeps(field.type, (*outer, cls)) for field in part.fields)
         if isinstance(part, info.UnionType):  # an infinite float is written as null
@@ -101,7 +112,7 @@ def equivalent_struct(cls: Any) -> Any:
     if any(isdatadescriptor(attribute) and not ismemberdescriptor(attribute) for attribute in attributes):
         return cls  # a setter may validate its field
     with suppress(NameError, TypeError):
-        hints = get_type_hints(cls, include_extras=True)
+        hints = field_annotations(cls)
         struct = msgspec.defstruct(cls.__name__, [(name, hints[name]) for name in types], gc=False)
         if {field.name: field.type for field in info(struct).fields} == types:  # not with type variables
             return struct
@@ -144,6 +155,8 @@ def changes(
     cls: Any = type(read)
     fields = compared_fields(cls)
     if fields is not None and written is not None:
+        if getattr(cls, "__parameters__", ()) and (generic := _with_origin(annotation, cls)):
+            fields = {name: with_arguments(own, generic) for name, own in fields.items()}
         yield from _field_changes(written, read, fields, path, is_input)
     elif isinstance(read, _SEQUENCES) and isinstance(written, _ARRAYS):
         if type(written) is cls and len(written) != len(read) and not is_input:
@@ -157,6 +170,17 @@ def changes(
         yield from _entry_changes(entries, read, path, annotation, is_input)
     elif _is_lost(written, read) or (not is_input and _is_changed(python_scalar(written), read, annotation)):
         yield Change(path, written, read)
+
+
+def _with_origin(annotation: Any, cls: type, outer: tuple[Any, ...] = ()) -> Any:
+    """Return the part of an annotation that gives a generic class its arguments, or None."""
+    for member in union_members(annotation):
+        if get_origin(member) is cls:
+            return member
+        for argument in () if member in outer else get_args(member):
+            if found := _with_origin(argument, cls, (*outer, member)):
+                return found
+    return None
 
 
 def _field_changes(
@@ -216,10 +240,32 @@ def _is_changed(written: Any, read: Any, annotation: Any) -> bool:
     return written is None or (is_comparable and (written != read) is True and written == written)
 
 
-def _may_hold(annotation: Any, cls: type) -> bool:
+def _may_hold(annotation: Any, cls: type, outer: tuple[Any, ...] = ()) -> bool:
     """Return whether a field's annotation allows a class, so that text in its place is not the declared type."""
-    is_open = annotation in (cls, Any, object, dict, list, tuple)
-    return is_open or any(_may_hold(argument, cls) for argument in get_args(annotation))
+    return any(
+        member in (cls, Any, object, dict, list, tuple)
+        or isinstance(member, TypeVar)
+        or any(_may_hold(argument, cls, (*outer, member)) for argument in get_args(member))
+        for member in union_members(annotation)
+        if member not in outer  # a recursive alias
+    )
+
+
+def is_required_secret(of_type: Any, path: str) -> bool:
+    """Return whether every value of a type has one of pydantic's secrets at the path of a `Change`. None is kept."""
+    for attribute in path.split(".")[1:]:
+        classes = _classes_without_none(of_type)
+        fields = fields_of_class(classes[0]) if len(classes) == 1 and has_fields(classes[0]) else ()
+        field = next((field for field in fields if field.attribute == attribute), None)
+        if field is None or not is_required(classes[0], field):
+            return False
+        of_type = field.annotation
+    classes = _classes_without_none(of_type)
+    return bool(classes) and all(hasattr(cls, "get_secret_value") for cls in classes)
+
+
+def _classes_without_none(annotation: Any) -> tuple[Any, ...]:
+    return () if type(None) in get_args(annotation) else union_members(annotation)
 
 
 def _entries(value: Any) -> Mapping[Any, Any] | None:

@@ -3,18 +3,18 @@
 Each conversion returns the same object if the class can read it as it is.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
 import msgspec
+lazy import regex
 
+from streamlog.dates import date, datetime
 from streamlog.values.accepted_types import Accepted
 from streamlog.values.numbers import EXACT, PRECISION_MAX, digits_of, trimmed
 from streamlog.values.shapes import Convert, unexpected
@@ -137,8 +137,6 @@ _CHECKS: Final[dict[str, Callable[[Any, Any], Any]]] = {
 
 
 def _matches(text: str, pattern: str) -> bool:
-    import regex  # unlike `re`, it has pydantic's Unicode classes
-
     with suppress(regex.error):
         return regex.search(pattern, text) is not None
     return True

@@ -12,21 +12,20 @@ SQL, Arrow and the sinks derive their column types from shapes, and SQL derives 
     any                       a union of different kinds, or the repetition of a recursive type
 """
 
-from __future__ import annotations
-
-from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC, time, timedelta
 from decimal import Decimal, InvalidOperation
 from functools import cached_property
 from typing import Any, Final
+lazy from base64 import b64decode
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.values.branches import Branch
+from streamlog.dates import datetime
 from streamlog.values.numbers import DECODER, ENCODER, NON_FINITE, with_finite_numbers
 from streamlog.values.times import EPOCH, date_of, time_of, timestamp_of
+lazy from streamlog.values.branches import Branch
 
 Convert = Callable[[Any], Any]
 

@@ -1,7 +1,5 @@
 """The spellings of equal keys: in the versions of a schema, and with decimals and times in other forms."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -13,7 +11,7 @@ from streamlog.values.numbers import EXACT, PRECISION_MAX, trimmed
 from streamlog.values.shapes import ANY, Convert, TypeShape, conversion
 from streamlog.values.times import in_utc, timestamp_of
 
-NOT_HELD: Final = object()
+NOT_HELD = sentinel("NOT_HELD")
 """The result for a key that another version of its schema cannot hold."""
 _TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d)(?:\.(\d+))?([Zz]|[+-]\d\d:\d\d)")
 

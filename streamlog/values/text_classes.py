@@ -1,7 +1,5 @@
 """The classes of the standard library that msgspec lacks, and that are stored as their text, as pydantic does."""
 
-from __future__ import annotations
-
 import sys
 from functools import lru_cache
 from importlib import import_module

@@ -9,12 +9,12 @@ Month names are English. Two-digit years are between 1969 and 2068, as in POSIX 
 microseconds are dropped. The result is the same in every version of Python, unlike that of `fromisoformat`.
 """
 
-from __future__ import annotations
-
 import re
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from datetime import UTC, time, timedelta, timezone
 from functools import lru_cache
 from typing import Any, Final
+
+from streamlog.dates import date, datetime
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 CHARACTERS_MAX: Final = 100

@@ -1,7 +1,5 @@
 """Relate the versions of a schema through their history. Two versions alone may not show that a field was renamed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
 from typing import NamedTuple

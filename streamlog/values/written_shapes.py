@@ -5,8 +5,6 @@ therefore apply the `accepted_types` to it: serializers, aliases and the results
 stays untyped, but `TypeShape.written` has its real type.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,12 +1,12 @@
 """Resolve the time zone names that SQL and windows accept: regions, offsets and common abbreviations."""
 
-from __future__ import annotations
-
 import re
-from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from datetime import UTC, timedelta, timezone, tzinfo
 from functools import lru_cache
 from typing import Final
-from zoneinfo import ZoneInfo
+lazy from zoneinfo import ZoneInfo
+
+from streamlog.dates import datetime
 
 _OFFSET: Final = re.compile(r"(?:UTC|GMT|UT)?([+-])(\d\d?)(?::?([0-5]\d)(?::?([0-5]\d))?)?")
 _REGIONS: Final = {

@@ -1,7 +1,5 @@
 """Inputs for comparing the C extension with the Python code that it mirrors."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 ITEMS = (

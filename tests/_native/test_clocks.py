@@ -1,7 +1,5 @@
 """Every way of sending uses the cluster's clock, with and without the C extension."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from datetime import UTC, datetime
 from unittest import mock

@@ -1,7 +1,5 @@
 """The C extension's column operations match the Python implementation."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of attributes that the C commit depends on matches the Python classes and the C source."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -3,8 +3,6 @@
 Each test runs in a new process.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from textwrap import dedent

@@ -3,8 +3,6 @@
 Every test runs with and without the C extension, so the Python code is the reference for the expected values.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """The C extension produces the same bytes, records and errors as the Python implementation."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

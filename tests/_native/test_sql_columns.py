@@ -1,7 +1,5 @@
 """The C extension's operations on SQL columns match the Python implementation."""
 
-from __future__ import annotations
-
 import json
 import math
 import operator

@@ -1,7 +1,5 @@
 """The C extension's loops for joins and stored rows match the Python implementation."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, date, datetime, time
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The C extension's decoding of declared JSON fields, and its timestamps, match the Python implementation."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from itertools import product
@@ -38,7 +36,8 @@ def check(monkeypatch):
     """Return a function that compares both paths, and returns whether the fast one accepted the values."""
 
     def check(values, **types):
-        fast = typed_json.typed_columns(values, list(types), types)
+        read = typed_json.typed_reader(list(types), types)
+        fast = read and read(values)
         if fast is not None:
             reports = []
             with monkeypatch.context() as patch:

@@ -1,7 +1,5 @@
 """Processes that share a directory and keep notes of their work, while they are killed and their brokers fail."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

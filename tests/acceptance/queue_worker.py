@@ -4,8 +4,6 @@ All of them append their observations to one file, as lines of `<process id> <ev
 value ends with the number of its attempts that fail.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -11,8 +11,6 @@ share one directory. The owner is the most frequent victim, and every victim is 
  4. No process has seen an error, and `verify` finds nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

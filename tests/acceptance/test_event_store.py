@@ -4,8 +4,6 @@ Every key's history must be 1, 2, 3 and so on. It must have every append that re
 The ledger's total never changes, no balance is negative, and every confirmed transfer is stored once.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """A share group loses and repeats no finished job while its worker processes are killed with SIGKILL."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

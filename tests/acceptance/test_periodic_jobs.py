@@ -1,7 +1,5 @@
 """Periodic and cancelled jobs while three worker processes are killed with SIGKILL."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Processes that share a directory lose nothing while they are killed, ended and stopped at random."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.acceptance.shared_directory import main

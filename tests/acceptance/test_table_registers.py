@@ -1,7 +1,5 @@
 """`get`, `write` and `update` are linearizable in four processes, while they are killed and their brokers fail."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Helpers that fill topics and poll asyncio consumers."""
 
-from __future__ import annotations
-
 import streamlog
 import streamlog.aio
 from streamlog import Record

@@ -1,7 +1,5 @@
 """Helpers that run coroutines as tests and detect blocking calls in the event loop's thread."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys

@@ -1,7 +1,5 @@
 """Tests for the asyncio cluster: opening, topics, partitions and closing."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import subprocess
@@ -278,7 +276,7 @@ def test_asyncio_classes_have_the_same_special_methods(name: str) -> None:
     def special(cls: type) -> set[str]:
         return {
             method for method, _ in inspect.getmembers(cls, inspect.isfunction) if method.startswith("__")
-        }
+        } - {"__annotate_func__"}
 
     awaited = {"__enter__": "__aenter__", "__exit__": "__aexit__", "__next__": "__anext__"}
     if name.endswith("Consumer"):

@@ -1,7 +1,5 @@
 """Tests for the asyncio column API: sends do not block the loop, and cancelled polls lose no columns."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

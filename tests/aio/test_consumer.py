@@ -1,7 +1,5 @@
 """Tests for the asyncio consumer, which fetches in a worker thread and waits in the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal

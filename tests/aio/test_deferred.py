@@ -1,7 +1,5 @@
 """Tests for deferred sends, which wait to be added to a batch. `test_producer.py` covers most cases."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

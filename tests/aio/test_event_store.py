@@ -1,7 +1,5 @@
 """The asyncio version of event stores."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 

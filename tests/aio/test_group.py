@@ -1,7 +1,5 @@
 """Tests for the asyncio consumer group: inspection, and `run` with coroutine handlers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Polls whose timeout is longer than the limit of a single attempt."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

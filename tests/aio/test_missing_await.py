@@ -1,7 +1,5 @@
 """Tests for the errors that point out a missing `async` or `await`."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import subprocess

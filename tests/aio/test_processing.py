@@ -1,7 +1,5 @@
 """Tests for `await cluster.process(...)`, which matches the blocking API but runs handlers in the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

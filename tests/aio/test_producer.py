@@ -1,7 +1,5 @@
 """Tests for the asyncio producer, which never runs a turn in the event loop's thread."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for the reports that the asyncio API returns."""
 
-from __future__ import annotations
-
 import streamlog.aio
 from streamlog.streams import Streams
 from tests.aio.loops import in_loop

@@ -9,7 +9,11 @@ import pytest
 
 import streamlog.aio
 from streamlog import serde
+from streamlog.aio.share_consumer import WAITING_FETCHES_MAX
 from streamlog.aio.waiting import WAITING_THREADS_MAX
+from streamlog.backends.local import share_membership
+from streamlog.backends.local.admin import brokers_of
+from streamlog.client.services.internals import blocking_of
 from streamlog.errors import ClosedError, IllegalStateError, InvalidRecordStateError
 from tests.aio.loops import cancelled_at, in_loop, until, watched
 
@@ -242,3 +246,36 @@ async def test_stopped_run_returns_although_a_handler_raises_cancelled_error():
 
     async with queue(2) as (_, group):
         assert (await group.run(handle, retries=0)).skipped == 1
+
+
+def parked_count(cluster):
+    return len(brokers_of(blocking_of(cluster)).broker.coordinators.shares._parked)
+
+
+@pytest.mark.exclusive("inspects the owner")
+@in_loop
+async def test_cancellation_ends_a_fetch_that_waits_in_the_owner(monkeypatch):
+    monkeypatch.setattr(share_membership, "WAIT_MS_MAX", 600_000)
+    async with queue(0) as (cluster, group), group.consumer() as consumer:
+        poll = asyncio.ensure_future(consumer.poll(60))
+        await until(lambda: parked_count(cluster))
+        poll.cancel()
+        await until(lambda: not parked_count(cluster))
+        await send(cluster, [0])
+        assert await remaining(group) == {0: 1}
+
+
+@pytest.mark.exclusive("inspects the owner")
+@in_loop
+async def test_waiting_fetches_leave_threads_for_other_calls(monkeypatch):
+    monkeypatch.setattr(share_membership, "WAIT_MS_MAX", 600_000)
+    async with queue(0) as (cluster, group):
+        consumers = [group.consumer() for _ in range(WAITING_THREADS_MAX + 1)]
+        polls = [asyncio.ensure_future(consumer.poll(60)) for consumer in consumers]
+        await until(lambda: parked_count(cluster))
+        while (await group.status()).members < len(consumers):
+            await asyncio.sleep(0)
+        assert parked_count(cluster) <= WAITING_FETCHES_MAX
+        for consumer in consumers:
+            consumer.wakeup()
+        assert not any(await asyncio.gather(*polls))

@@ -1,7 +1,5 @@
 """Tests for running Streams applications from an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a transaction cancelled at any await is atomic, is applied once and leaks no resources."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

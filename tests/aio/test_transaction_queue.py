@@ -1,7 +1,5 @@
 """Tests for tasks that share one transactional producer."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

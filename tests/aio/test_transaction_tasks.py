@@ -1,7 +1,5 @@
 """Tests for transactions in which several tasks begin, send, read, commit and close concurrently."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that an asyncio producer claims its transactional ID lazily, in a worker thread."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog.aio

@@ -1,7 +1,5 @@
 """Tests that asyncio transactions are atomic under errors and cancellation, and never block the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tests for waking the event loop from other threads, and for running calls in worker threads."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Helpers for the tests of asyncio transactions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 OWN: dict[str, Any] = {"enable_auto_commit": False}

@@ -1,7 +1,5 @@
 """Tests for the URLs that `streamlog.connect` accepts."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

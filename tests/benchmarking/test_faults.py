@@ -13,13 +13,15 @@ from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, wait_until
 
 COPY = """
-import os, sys
+import os, sys, time
 from confluent_kafka import Consumer, Producer
 servers = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
 consumer, producer = Consumer({**servers, "group.id": "g", "auto.offset.reset": "earliest"}), Producer(servers)
 consumer.subscribe(["input"])
 while True:
     if (record := consumer.poll(0.1)) is not None and not record.error():
+        while record.key().decode() in sys.argv[1:]:
+            time.sleep(1)
         for _ in range({b"40": 0, b"41": 3}.get(record.key(), 1)):
             producer.produce("out", record.value(), record.key())
         producer.flush()
@@ -165,6 +167,13 @@ def test_outputs_of_a_command_are_paired_after_a_failover():
     command = [sys.executable, "-c", COPY]
     result = measure(command, output="out", rate=50, seconds=1, fault=stop_leader, timeout=8)
     assert result.trials[0].lost == 1 and result.trials[0].repeated >= 2
+
+
+def test_inputs_that_only_wait_after_a_fault_are_a_stall():
+    pytest.importorskip("confluent_kafka")
+    command = [sys.executable, "-c", COPY, "35"]
+    with pytest.raises(BenchmarkError, match=r"stalled .* after the fault, 'input' still has"):
+        measure(command, output="out", rate=50, seconds=0.6, fault=id, brokers=1, timeout=8)
 
 
 def test_pause_is_the_longest_wait_of_a_partition_since_the_fault():

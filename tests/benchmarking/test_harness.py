@@ -1,7 +1,5 @@
 """Tests of real trials. They assert only the bounds that a sleeping step sets, which hold on a busy machine."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import sys

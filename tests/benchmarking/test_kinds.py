@@ -1,7 +1,5 @@
 """Benchmarks of async handlers, job queues and SQL, and the limits on their input."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

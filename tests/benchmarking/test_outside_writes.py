@@ -1,7 +1,5 @@
 """A benchmark cannot write to the application's own clusters."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

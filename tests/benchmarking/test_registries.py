@@ -1,7 +1,5 @@
 """Tests that schema ids keep their meaning in a trial, and that the user's registry is unchanged."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Tests of completion times, figures, the search and comparisons, with computed times."""
 
-from __future__ import annotations
-
 import random
 from math import ceil, inf
 

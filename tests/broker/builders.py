@@ -1,7 +1,5 @@
 """Shared helpers for the broker tests: a minimal request handler and a broker cluster in a directory."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Callable

@@ -7,8 +7,6 @@ every possible interrupt, including one between the storage commit and the next 
 `watching` observes the bytecodes. It uses `sys.monitoring`, because opcode tracing does not reach every frame.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import dis

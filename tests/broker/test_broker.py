@@ -1,7 +1,5 @@
 """A single broker: partitions, topic deletion, config refresh, orphans, flushing, closing and its thread."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

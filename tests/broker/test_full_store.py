@@ -1,7 +1,5 @@
 """A full store still handles the timeouts that other clients depend on, and still allows deletion."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The interrupt injector visits each point once, interrupts where requested, and cleans up after itself."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -1,7 +1,5 @@
 """A runtime with no threads and a manual clock, for tests that run the due ticks themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

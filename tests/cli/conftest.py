@@ -1,7 +1,5 @@
 """Fixtures that run the command line, either in this process through `main` or as a subprocess."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Find the parsers of all commands."""
 
-from __future__ import annotations
-
 from argparse import _SubParsersAction
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The argument parser."""
 
-from __future__ import annotations
-
 import re
 from argparse import ArgumentTypeError
 

@@ -1,7 +1,5 @@
 """Error messages: a single paragraph that suggests what to do next."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

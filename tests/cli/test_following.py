@@ -1,7 +1,5 @@
 """Commands that follow a directory or topic which is then deleted or replaced."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Signals as requests for a graceful stop."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Opening a directory for a command. Reads and failed commands leave nothing on disk."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Any

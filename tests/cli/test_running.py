@@ -1,7 +1,5 @@
 """Running the command line: entry points, signals and exit codes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal
@@ -117,6 +115,15 @@ def test_small_output_to_a_closed_pipe_exits_with_141(
     assert started.stderr.read() == b""
     assert started.wait(60) == 141
     started.stderr.close()
+
+
+@pytest.mark.parametrize(("words", "is_frozen"), [("--version", True), ("streams describe app.py", False)])
+def test_process_skips_its_last_collection_unless_it_has_loaded_a_program(tmp_path, words, is_frozen) -> None:
+    (tmp_path / "app.py").write_text("import streamlog\napp = streamlog.Streams(':memory:', 'app')")
+    program = "import gc, streamlog.cli; streamlog.cli.run_as_process(); print(gc.get_freeze_count() > 1000)"
+    command = [sys.executable, "-c", program, *words.split()]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout.split()[-1] == str(is_frozen)
 
 
 def test_library_import_does_not_load_cli_modules() -> None:

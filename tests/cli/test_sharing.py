@@ -1,7 +1,5 @@
 """Commands next to each other, and next to shared and exclusive programs."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Suggestions for users of other tools name real commands and options, and shadow none."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

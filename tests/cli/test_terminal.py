@@ -1,7 +1,5 @@
 """Terminal output: tables, formatted values and messages."""
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Commands on a `kafka://` URL, here that of a listener."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Commands with `--dir kafka://...`. They run against streamlog's listener and against Apache Kafka."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fixtures for the client tests: in-memory clusters, which open in about 3 ms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Corrupt a stored batch."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.backends.local.admin import brokers_of

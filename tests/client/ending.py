@@ -1,7 +1,5 @@
 """A helper that interrupts the waiting main thread with a signal while a worker processes a record."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Print what a program with dates observes at a fixed time. The argument is the way in which that time is fixed."""
 
-from __future__ import annotations
-
 import datetime as dt
 import sys
 from dataclasses import dataclass, make_dataclass

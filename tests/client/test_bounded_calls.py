@@ -4,8 +4,6 @@ The tests use virtual time. A call that waited forever would stall the simulatio
 each task is waiting for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ Hypothesis generates sequences of appends in both body layouts, reads, seeks, re
 at each offset and the batch boundaries, because deletion and truncation work on whole batches.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

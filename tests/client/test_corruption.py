@@ -3,8 +3,6 @@
 The error gives the batch's location and the offset to resume at, and all other batches stay readable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that leader and coordinator failover keeps acknowledged records, ordering and groups intact."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -4,8 +4,6 @@ Each case raises a specific error with a code, the given value and the allowed v
 tests/storage covers failures of the store itself (full disk, full map, readers).
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that a forked child exits inherited `with` blocks quickly and silently, sparing its parent."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Under freezegun, dates can be written and the wall clock follows it, but timeouts use the real clock."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys
@@ -134,3 +132,14 @@ with freezegun.freeze_time("{FROZEN}"):
 assert SystemClock().wall_ms() > {FROZEN_MS} + 86_400_000
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_freeze_does_not_resolve_the_lazy_imports():
+    program = """if True:
+        import sys, freezegun, streamlog
+        for _ in range(3):
+            with freezegun.freeze_time("2020-01-01"), streamlog.open(":memory:") as cluster:
+                cluster.create_topic("t").write(b"")
+        print([name for name in ("streamlog.sql.session", "streamlog.wire", "flask") if name in sys.modules])
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "[]"

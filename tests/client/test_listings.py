@@ -1,7 +1,5 @@
 """Listings omit a topic that another client deletes while they are being made."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

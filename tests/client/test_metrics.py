@@ -1,7 +1,5 @@
 """Tests for the names and lifetime of client metrics. tests/spec/test_metrics.py checks their values."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Tests for collecting, combining and formatting the figures of a report."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Tests that lookups during a failover wait for a leader, up to their timeout."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The display of SQL results in notebooks."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from xml.etree import ElementTree
 

@@ -1,5 +1,6 @@
 """FastAPI encodes a SQL result as a list of its rows."""
 
+import msgspec
 import pytest
 
 import streamlog
@@ -21,3 +22,17 @@ def test_result_is_a_list_of_objects(columns, count):
     expected = [{name: row[name] for name in columns.split(", ")} for row in every]
     assert encode(rows) == encode(list(rows)) == expected
     assert encode({"first": rows[:1]}) == {"first": expected[:1]}
+
+
+def test_status_and_jobs_of_a_queue():
+    encode = fastapi.encoders.jsonable_encoder
+    mail = msgspec.defstruct("Mail", [("to", str)])
+    with streamlog.open(":memory:") as cluster:
+        mails = cluster.declare_topic("mails", value=mail, partitions=2)
+        queue = cluster.share_group("mailers", [mails])
+        cluster.topic("mails").write(b"\xff")
+        queue.run(print, stop_at_end=True)
+        queue.schedule(mails, mail("ann"), every="1h", id="digest")
+        assert encode(queue.status())["failed"] == 1
+        assert [job["value"] for job in encode(queue.failed())] == ["\\xff"]
+        assert [(job["value"], job["every"]) for job in encode(queue.scheduled())] == [({"to": "ann"}, 3600)]

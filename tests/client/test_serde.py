@@ -1,7 +1,5 @@
 """Table-driven tests for `streamlog.client.serde`, with a row for each valid spec and each mistake."""
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 import re

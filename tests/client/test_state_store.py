@@ -1,7 +1,5 @@
 """Tests that state stores are ordered, atomic, exclusive to one process and independent of the cluster."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that names from other libraries get a "did you mean" suggestion, at no cost to normal calls."""
 
-from __future__ import annotations
-
 import inspect
 import pydoc
 import re

@@ -3,8 +3,6 @@
 Transactions have their own tests, in `transactions/test_transaction_threads.py`.
 """
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

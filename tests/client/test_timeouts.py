@@ -1,7 +1,5 @@
 """Tests for converting timeouts from seconds to milliseconds."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.client.timeouts import milliseconds

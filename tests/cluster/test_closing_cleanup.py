@@ -1,7 +1,5 @@
 """Retention, compaction and expiry in programs that exit before the background cleaner runs."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

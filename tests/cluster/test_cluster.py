@@ -1,7 +1,5 @@
 """The in-process cluster: failures while opening, interrupted or failed closing, and topics."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -241,7 +239,7 @@ def test_open_can_be_retried_after_it_fails(tmp_path: Path, monkeypatch: pytest.
 
     streamlog.open(tmp_path / "c", brokers=2, sync="off").close()
     with monkeypatch.context() as full:
-        full.setattr("streamlog.cluster.lifecycle.open_peers", fails)
+        full.setattr("streamlog.cluster.peers.open_peers", fails)
         with pytest.raises(DiskFullError):
             streamlog.open(tmp_path / "c", sync="off")
     streamlog.open(tmp_path / "c", sync="off").close()

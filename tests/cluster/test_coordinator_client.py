@@ -1,7 +1,5 @@
 """Finding the coordinator of a transactional ID and retrying requests until it responds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

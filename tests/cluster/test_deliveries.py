@@ -1,7 +1,5 @@
 """Deliveries in flight in the dispatcher complete exactly once and respect their timeouts."""
 
-from __future__ import annotations
-
 from streamlog.broker.requests.api import Produce, Produced, Retrying
 from streamlog.broker.turns.pending import Pending
 from streamlog.cluster.deliveries import Delivery, Item, decide, expired, is_leader_error, overdue_error

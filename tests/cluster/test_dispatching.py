@@ -1,7 +1,5 @@
 """Dispatching produce requests to leaders: which ones are combined, and how failures are reported."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

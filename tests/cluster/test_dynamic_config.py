@@ -1,7 +1,5 @@
 """Dynamic configuration (KIP-226): which options can change, where they apply, and their persistence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

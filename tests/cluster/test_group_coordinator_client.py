@@ -1,7 +1,5 @@
 """The group coordinator client: `poll(0)` delivers its pending group requests before it returns."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Retention, compaction and expiry: scheduling, choice of partitions, and isolation of failures."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -331,7 +329,7 @@ def test_number_of_compaction_passes_depends_on_the_dedupe_buffer_size(
             super().__init__(environment, log_id, work, give_way)
             passes.append(work)
 
-    monkeypatch.setattr(cleaner, "Compaction", Counted)
+    monkeypatch.setattr("streamlog.cluster.partition_cleaning.Compaction", Counted)
     for keys_max, expected in ((100, 1), (25, 8)):
         size = keys_max * cleaner.MAP_ENTRY_BYTES
         clocked = Clocked(

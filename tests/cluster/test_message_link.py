@@ -1,7 +1,5 @@
 """Messages to the controller can be delayed or lost, but are never reordered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

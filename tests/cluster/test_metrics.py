@@ -1,7 +1,5 @@
 """How the broker collects metrics. Their values are tested in tests/spec/test_metrics.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.cluster.metrics import PROCESS_IO, read_disk

@@ -1,7 +1,5 @@
 """Producer ID and transaction metrics, checked against known traffic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Brokers joining their peers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The options of `open` that a directory stores for later programs and commands."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Comparing the logs of a partition's replicas."""
 
-from __future__ import annotations
-
 import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.cluster.replica_logs import checksums, replica_logs

@@ -1,7 +1,5 @@
 """Writes to three replicas with real threads and `sync="off"`."""
 
-from __future__ import annotations
-
 import lmdb
 import pytest
 

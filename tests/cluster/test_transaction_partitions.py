@@ -1,7 +1,5 @@
 """A transactional batch is sent only after its partition has been added to the transaction."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

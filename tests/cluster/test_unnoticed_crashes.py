@@ -1,7 +1,5 @@
 """With a listener, a crashed broker keeps its partitions for a session, and streamlog's own calls wait for that."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import nullcontext
 

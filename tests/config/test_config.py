@@ -1,7 +1,5 @@
 """Option parsing. Every option has a table row with a valid value, a wrong type and out-of-range values."""
 
-from __future__ import annotations
-
 import importlib.util
 import logging
 import math

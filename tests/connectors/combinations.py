@@ -1,7 +1,5 @@
 """The table of sources, with the rows that each reader and sink must get from them."""
 
-from __future__ import annotations
-
 import csv
 import json
 from collections.abc import Callable, Iterator
@@ -104,7 +102,7 @@ SOURCES = {
     "log": Source(from_log, *([row[:3] for row in rows] for rows in (EXACT, JSON, JSON)), []),
     "table": Source(from_table, EXACT, JSON, JSON, ["pid"]),
     "http": Source(from_http, JSON, JSON, JSON, ["key"]),
-    "query": Source(from_query, EXACT, SQL, SQL, ["key"]),
+    "query": Source(from_query, EXACT, SQL, SQL, ["_key"]),
 }
 
 

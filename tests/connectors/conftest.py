@@ -1,7 +1,5 @@
 """Fixtures and helpers for connector tests."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """Classes for the declared topics that sinks read, and a function that runs a sink."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """An HTTP server for tests, which listens on a free loopback port and records its requests."""
 
-from __future__ import annotations
-
 import gzip
 import ssl
 import threading

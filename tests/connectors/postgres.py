@@ -1,7 +1,5 @@
 """A PostgreSQL server for tests, on a free port of 127.0.0.1."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -98,6 +96,15 @@ class Server:
         self._process.send_signal(signal.SIGINT)
         waiting.until(lambda: self._process.poll() is not None, "the server is still running", seconds=60)
         self._process = None
+
+    def back_up(self) -> None:
+        """Copy the files of the stopped server, as a snapshot of its volume does."""
+        subprocess.run(["cp", "-a", "data", "backup"], check=True, **self._as_user)
+
+    def restore(self) -> None:
+        """Replace the files of the stopped server with those of `back_up`."""
+        shutil.rmtree(self._folder / "data")
+        (self._folder / "backup").rename(self._folder / "data")
 
     def stop(self) -> None:
         """Shut down in immediate mode, as in a crash."""

@@ -1,7 +1,5 @@
 """Programs with connectors, to be killed: `python programs.py NAME ARGUMENT...`."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Sinks and queries that exist while the class of their declared topic changes."""
 
-from __future__ import annotations
-
 from dataclasses import make_dataclass
 from decimal import Decimal
 

@@ -3,8 +3,6 @@
 `tests/integration/connectors/test_combinations_servers.py` adds change data capture and database servers.
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import json

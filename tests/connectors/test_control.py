@@ -1,7 +1,5 @@
 """`cluster.connectors`: the status and controls of connectors, without their worker."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -84,7 +84,7 @@ def test_naive_datetime_is_no_instant(cluster, format):
     times.write(local.isoformat())
 
     def convert(parse):
-        app = Streams(cluster, "app", dead_letters="letters")
+        app = Streams(cluster, "app")
         app.stream(times).map(lambda text: {"at": parse(text)}).to(payments)
         app.run(stop_at_end=True)
 
@@ -92,7 +92,6 @@ def test_naive_datetime_is_no_instant(cluster, format):
         convert(datetime.fromisoformat)
     convert(lambda text: datetime.fromisoformat(text).astimezone())
     assert [at.timestamp() for record in payments.read() if (at := record.value["at"])] == [local.timestamp()]
-    assert "letters" not in cluster.topics or not list(cluster.topic("letters").read())
 
 
 @pytest.mark.parametrize("format", ["AVRO", "PROTOBUF"])

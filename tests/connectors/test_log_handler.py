@@ -1,7 +1,5 @@
 """The logging handler."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -238,13 +236,12 @@ def test_handler_that_a_worker_creates_sends_its_queue_at_exit(tmp_path: Path) -
         assert sorted(int(line["message"]) for line in lines(cluster)) == list(range(50))
 
 
-def test_handler_that_logging_has_closed_warns_of_dropped_records() -> None:
-    with streamlog.open(":memory:") as cluster:
-        handler = connectors.LogHandler(cluster, "lines")
+def test_handler_that_logging_has_closed_keeps_working(cluster, logger) -> None:
+    logger.addHandler(handler := connectors.LogHandler(cluster, "lines"))
+    for message in ("before", "after"):
+        logger.error(message)
         handler.close()  # as `logging.config.dictConfig` does
-        with pytest.warns(RuntimeWarning, match="is closed and drops all records"):
-            handler.handle(logging.makeLogRecord({"name": "shop", "msg": "late"}))
-        assert handler.dropped == 1
+    assert [line["message"] for line in lines(cluster)] == ["before", "after"]
 
 
 def test_topic_may_be_a_handle(logger: logging.Logger) -> None:

@@ -55,8 +55,8 @@ def test_null_group(tmp_path, monkeypatch, suffix, column):
         cluster.sql(f"CREATE TABLE counts AS {select}; SELECT * FROM counts")
         tickets.write(Ticket(None, None), key=60)
         cluster.sql("SELECT * FROM counts")
-        keys = [row["key"] for row in export(tmp_path, suffix, "first")]
-        assert len(keys) == 61 and {"db": "\\xff", "csv": "", "parquet": None}[suffix] in keys
+        groups = [row[column] for row in export(tmp_path, suffix, "first")]
+        assert len(groups) == 61 and ("" if suffix == "csv" else None) in groups
         cluster.sql("DROP TABLE counts DELETE TOPIC")
         cluster.sql(f"CREATE TABLE counts WITH (key_in_value=true) AS {select}; SELECT * FROM counts")
         assert [int(row["n"]) for row in export(tmp_path, suffix, "second") if row[column] in (None, "")] == [

@@ -1,7 +1,5 @@
 """Exports of a persistent query's topic are complete or warn, and keep the column types."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys
@@ -87,7 +85,18 @@ def test_sink_runs_no_query_on_the_target_of_a_mirror(cluster, tmp_path: Path) -
     assert "query-behind" in str(pitfalls.take())
 
 
-def test_consume_warns_only_if_behind(cluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [[], ["--group", "g"], ["--follow", "--max", "1"]])
+def test_consume_brings_a_stopped_query_up_to_date(tmp_path: Path, options: list[str]) -> None:
+    with streamlog.open(tmp_path, num_partitions=2) as cluster:
+        cluster.sql("CREATE STREAM sales (n INT); CREATE STREAM large AS SELECT n FROM sales WHERE n > 1")
+    with streamlog.open(tmp_path) as cluster:
+        cluster.sql("INSERT INTO sales VALUES (1), (2)")
+    command = [sys.executable, "-m", "streamlog", "consume", "large", "--dir", str(tmp_path), *options]
+    done = subprocess.run(command, capture_output=True, check=True, timeout=60)
+    assert (done.stdout.strip(), done.stderr) == (b'{"n":2}', b"")
+
+
+def test_consume_warns_if_a_program_has_locked_the_directory(cluster, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "streamlog", "consume", "totals", "--dir", str(tmp_path / "log")]
     assert b"query-behind" in subprocess.run(command, capture_output=True, check=True).stderr
     cluster.sql.run(stop_at_end=True)
@@ -116,7 +125,7 @@ def test_file_of_a_table_has_its_groups_and_current_rows(tmp_path: Path, option:
                 worker.sink("file", connectors.file(tmp_path / "t.csv"), "t")
                 worker.run(stop_at_end=True)
     header, *rows = (tmp_path / "t.csv").read_text().split()
-    assert (header, sorted(rows)) == ("g,n" if option else "key,n", ["a,2", "b,1", "c,1"])
+    assert (header, sorted(rows)) == ("g,n", ["a,2", "b,1", "c,1"])
 
 
 def test_other_types_and_long_decimals(tmp_path: Path) -> None:

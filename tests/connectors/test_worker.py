@@ -1,7 +1,5 @@
 """The worker: sources, sinks, rejected records and the Kafka Connect operations."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import threading
@@ -271,7 +269,7 @@ def test_one_bad_record_among_good_ones(cluster) -> None:
     letters = cluster.topic("letters")[0].read()
     assert [(letter.key, letter.value) for letter in letters] == [(b"k", b"worse"), (b"k", b"bad")]
     headers = {name.removeprefix("__connect.errors."): value for name, value in letters[1].headers}
-    del headers["time"]
+    del headers["time"], headers["timestamp"]
     assert headers == {
         "attempts": b"1",
         "exception.stacktrace": b"ValueError: no number\n",

@@ -1,7 +1,5 @@
 """Shorthand for cluster images in tests. Each digit is a broker, so "012" means the replicas (0, 1, 2)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

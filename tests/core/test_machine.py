@@ -1,7 +1,5 @@
 """The building blocks of state machines: transition tables and decisions."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 import pytest

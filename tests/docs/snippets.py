@@ -1,7 +1,5 @@
 """Find the examples of a page and run them. `test_snippets.py` lists the markers that a page can use."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

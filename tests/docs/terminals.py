@@ -1,7 +1,5 @@
 """Run the manual's shell commands as a reader would, including those that keep running."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

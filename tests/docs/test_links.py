@@ -1,7 +1,5 @@
 """Check that links resolve, that files named in the docs exist, and that the README leads to every page."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

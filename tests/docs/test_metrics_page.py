@@ -1,7 +1,5 @@
 """Check that docs/metrics.md lists exactly the metrics and attributes that the code reports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack

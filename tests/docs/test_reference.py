@@ -1,7 +1,5 @@
 """Check that the tables in docs/ match the code: options, errors, commands, states and defaults."""
 
-from __future__ import annotations
-
 import importlib.util
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Check the pages that docs/site_pages.py prepares, and that Zensical rejects a broken link in them."""
 
-from __future__ import annotations
-
 import runpy
 import subprocess
 import sys

@@ -15,8 +15,6 @@ with `# NAME.py, continued` is appended to it. Any other that defines `test_` fu
 A bash block that starts with `# NAME.sh` is saved too.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

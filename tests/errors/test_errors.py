@@ -1,7 +1,5 @@
 """Tests for the error classes: base classes, error codes and pickling."""
 
-from __future__ import annotations
-
 import copy
 import errno
 import inspect

@@ -1,7 +1,5 @@
 """Stored errors hold no stack frames, and each caller receives a copy."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

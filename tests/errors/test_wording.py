@@ -1,7 +1,5 @@
 """Tests for the helpers that format messages."""
 
-from __future__ import annotations
-
 from streamlog.errors.wording import plural
 
 

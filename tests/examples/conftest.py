@@ -1,7 +1,5 @@
 """Fixtures that load the examples by path, as standalone files outside the package."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """examples/log_aggregation.py counts each line exactly once, even after a crash."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """examples/market_data.py computes alerts and latest prices, also when the input is split over two runs."""
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """In examples/news_feed.py, every reader receives all stories, regardless of when it joins."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from types import ModuleType

@@ -26,7 +26,7 @@ SERVERS = {
 }
 DEPLOYMENTS = {
     "uwsgi": "uwsgi deploy/uwsgi.ini --http-socket fd://{}",
-    "uwsgi without hooks": "uwsgi --module wsgi:app --master --processes 2 --enable-threads --http-socket fd://{}",
+    "uwsgi lazy-apps": "uwsgi --module wsgi:app --master --processes 2 --lazy-apps --http-socket fd://{}",
     "gevent": "gunicorn -c deploy/gunicorn.conf.py -b fd://{}",
     "containers": "uvicorn web:app --fd {}",
     "systemd": "uvicorn web:app --workers 2 --fd {}",
@@ -201,8 +201,8 @@ def test_uwsgi_with_gevent_sends_batched_records_at_shutdown(tmp_path):
         assert len(topic[0].read()) == 1
 
 
-UWSGI = "uwsgi --master --die-on-term --enable-threads --module preloaded:app --http-socket fd://{}"
-HOOKS = " --py-call-uwsgi-fork-hooks"
+BARE_UWSGI = "uwsgi --die-on-term --enable-threads --need-app --module preloaded:app --http-socket fd://{}"
+UWSGI = BARE_UWSGI + " --master --py-call-uwsgi-fork-hooks"
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 PRELOADED_APPLICATION = """
 import os, streamlog
@@ -235,7 +235,7 @@ def stored_values(folder):
 
 @pytest.mark.systems
 @pytest.mark.parametrize(
-    "command", ["gunicorn preloaded:app -w 2 -k gevent --preload -b fd://{}", UWSGI + HOOKS + " --gevent 10"]
+    "command", ["gunicorn preloaded:app -w 2 -k gevent --preload -b fd://{}", UWSGI + " --gevent 10"]
 )
 def test_workers_write_if_a_preloaded_application_applies_gevent_first(tmp_path, command):
     with preloaded(tmp_path, command, PATCH + PRELOADED_APPLICATION) as (_, port):
@@ -256,16 +256,25 @@ def test_gunicorn_master_with_greenlets_does_not_take_over(tmp_path):
 
 
 @pytest.mark.systems
-def test_uwsgi_master_with_greenlets_needs_the_fork_hooks(tmp_path):
-    command, source = UWSGI + " --gevent 10 --need-app", PATCH + PRELOADED_APPLICATION
-    with preloaded(tmp_path, command, source, stderr=subprocess.PIPE) as (server, _):
+@pytest.mark.parametrize("options", [" --master", " --processes 2", " --master --gevent 10"])
+def test_uwsgi_cannot_preload_without_the_fork_hooks(tmp_path, options):
+    with preloaded(tmp_path, BARE_UWSGI + options, stderr=subprocess.PIPE) as (server, _):
         assert b"add the uWSGI option py-call-uwsgi-fork-hooks" in server.communicate(timeout=SECONDS)[1]
+    assert not (tmp_path / "data").exists()
 
 
 @pytest.mark.systems
-@pytest.mark.parametrize("hooks", ["", HOOKS])
-def test_uwsgi_master_neither_batches_nor_serves_other_processes(tmp_path, hooks):
-    with preloaded(tmp_path, UWSGI + hooks) as (server, port):
+@pytest.mark.parametrize("options", ["", " --master --lazy-apps", " --processes 2 --lazy-apps"])
+def test_uwsgi_needs_no_fork_hooks_unless_it_forks_the_application(tmp_path, options):
+    with preloaded(tmp_path, BARE_UWSGI + options) as (_, port):
+        assert request(port, "GET", "/send") == (200, 100_000)
+        assert b"request" in stored_values(tmp_path)
+
+
+@pytest.mark.systems
+def test_uwsgi_master_neither_batches_nor_serves_other_processes(tmp_path):
+    # To reload, pyuwsgi would otherwise run the interpreter outside this environment.
+    with preloaded(tmp_path, f"{UWSGI} --binary-path {sys.executable}") as (server, port):
         assert request(port, "GET", "/") == (200, 0)
         assert stored_values(tmp_path) == [b"loaded"]
         with streamlog.open(tmp_path / "data", shared="guest") as job, job.producer() as producer:

@@ -1,7 +1,5 @@
 """examples/price_files.py reads the same prices from files saved by different programs."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from types import ModuleType

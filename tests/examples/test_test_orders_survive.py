@@ -1,7 +1,5 @@
 """examples/test_orders_survive.py passes, and fails for an unsafe configuration."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

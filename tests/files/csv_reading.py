@@ -1,7 +1,5 @@
 """Helpers for the tests of the CSV reader."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """CSV output that spreadsheets display and never evaluate."""
 
-from __future__ import annotations
-
 import csv
 import io
 

@@ -1,7 +1,5 @@
 """CSV files as banks and spreadsheets export them."""
 
-from __future__ import annotations
-
 from datetime import date
 
 import pytest

@@ -1,7 +1,5 @@
 """Inference of the types of CSV columns, checked through the values that their header converts them to."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, date, datetime, time
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Detection of the layout of CSV files, and conversion of their rows to JSON."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,6 @@
 """Decoding a batch gives the results, types, warnings and errors of decoding its records one by one."""
 
 import random
-from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -16,12 +15,12 @@ from streamlog.client.declarations.descriptions import description_of
 from streamlog.columns import Columns
 from streamlog.connectors.running import described_records
 from streamlog.errors import DeserializationError
+from streamlog.files import described_columns
 from streamlog.files.arrow_columns import timestamp_array
 from streamlog.files.described_columns import DescribedColumns
 from streamlog.files.typed_columns import parsed_column
 from streamlog.record import Record
 from streamlog.sql.formats import column_decoders, typed_json, value_formats
-from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.values.times import timestamp_of
 
@@ -48,6 +47,18 @@ class Order:
 class Payment:
     at: datetime | None
     total: Decimal = Decimal("0.125")
+
+
+@dataclass
+class Parcel:
+    id: int
+    day: date
+    clock: time
+    code: UUID
+    data: bytes
+    paid: bool | None = None
+    item: str = "tea"
+    weight: float = 1.5
 
 
 @dataclass
@@ -102,7 +113,7 @@ def descriptions(tmp_path_factory):
     with streamlog.open(tmp_path_factory.mktemp("described")) as cluster:
         topics = [
             cluster.declare_topic(f"t{number}", value=value, partitions=2)
-            for number, value in enumerate([Order, Payment, Payment | Refund, Invoice])
+            for number, value in enumerate([Order, Payment, Payment | Refund, Invoice, Parcel])
         ]
         return [description_of(cluster, topic.name) for topic in topics]
 
@@ -146,8 +157,7 @@ def through_sql(description, batches, rng):
     for values in batches:
         for names in list(decoder.columns), *(rng.sample(list(decoder.columns), 2) for _ in range(3)):
             part = Columns("t", 0, range(len(values)), values=values)
-            with marking_zones() if rng.random() < 0.5 else nullcontext():
-                results.append(decoder.read(part, names, lambda *report: results.append(report)))
+            results.append(decoder.read(part, names, lambda *report: results.append(report)))
     return list(map(repr, results))
 
 
@@ -173,11 +183,12 @@ def through_sink(description, batches, rng):
 def test_batches_equal_single_records(descriptions, monkeypatch, route, seeds):
     for seed in seeds:
         rng = random.Random(seed)
-        (description,) = rng.choices(descriptions, [8, 8, 3, 1])
+        (description,) = rng.choices(descriptions, [8, 8, 3, 1, 8])
         batches = [batch(rng, description) for _ in range(3)]
         results = [route(description, batches, random.Random(seed))]
         with monkeypatch.context() as patch:
             patch.setattr(typed_json, "_typed_fields", None)
+            patch.setattr(described_columns, "_typed_fields", None)
             results.append(route(description, batches, random.Random(seed)))
             patch.setattr(DescribedColumns, "read", lambda *_: None)
             patch.setattr(value_formats, "parsed_strings", lambda *_: None)
@@ -200,6 +211,15 @@ def test_defaults_and_tombstones_stay_on_the_batch_path(
     values = [encoded(cells), None, encoded(cells | {"total": '"1.5"'})]
     monkeypatch.setattr(module, parser, lambda *_: pytest.fail("a single value was parsed"))
     assert "0.125" in str(route(descriptions[1], [values], random.Random(0)))
+
+
+@pytest.mark.skipif(described_columns._typed_fields is None, reason="needs the C extension")
+def test_arrow_uses_the_extension_unless_it_would_round(descriptions, monkeypatch):
+    parcel = descriptions[-1]
+    large = encoded(regular(parcel) | {"weight": str(2**53 + 1)})
+    assert "ArrowInvalid" in str(through_arrow(parcel, [[large]], random.Random(0)))
+    monkeypatch.setattr(described_columns, "struct_columns", lambda *_: pytest.fail("msgspec was used"))
+    assert "0.1" in str(through_arrow(parcel, [[encoded(regular(parcel)), None]], random.Random(0)))
 
 
 @pytest.mark.parametrize("count", [10_000, pytest.param(200_000, marks=pytest.mark.long)])

@@ -1,7 +1,5 @@
 """JSON documents are parsed regardless of line breaks, and a malformed one does not affect the others."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

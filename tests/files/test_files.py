@@ -1,7 +1,5 @@
 """Compressed and encoded files are decoded regardless of chunk boundaries. Plain files are unchanged."""
 
-from __future__ import annotations
-
 import bz2
 import csv
 import gzip

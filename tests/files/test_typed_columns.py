@@ -1,7 +1,5 @@
 """A whole column is converted to the same values as its cells are one by one."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

@@ -1,7 +1,5 @@
 """Sealing, parsing and reading batches in both layouts, including corrupt batches."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from typing import Any
@@ -32,8 +30,8 @@ def test_round_trip(layout: str, count: int, codec: Codec) -> None:
         layout, count, codec=codec, producer_id=9, producer_epoch=2, base_sequence=5, transactional=True
     )
     stored = batch.with_offsets(1000, 3)
-    data = stored.prefix(1000, 3) + batch.payload
-    assert data == stored.encode() and len(data) == batch.size_bytes
+    data = stored.encode()
+    assert data.endswith(batch.payload) and len(data) == batch.size_bytes
     parsed = parse_batch(data)
     assert parsed == stored
     assert parsed == parse_batch(memoryview(data)) == parse_batch(memoryview(b"12345678" + data), position=8)
@@ -236,6 +234,8 @@ def test_heavy_modules_are_not_imported_at_module_level() -> None:
     for module in ("batch", "batch_header", "batch_sealed", "batch_columnar", "batch_v2", "compression"):
         source = Path(batch_module.__file__).with_name(module + ".py").read_text()
         for node in ast.parse(source).body:
+            if getattr(node, "is_lazy", False):
+                continue
             if isinstance(node, ast.Import):
                 names = [alias.name for alias in node.names]
             elif isinstance(node, ast.ImportFrom) and not node.level:

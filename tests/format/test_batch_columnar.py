@@ -1,7 +1,5 @@
 """The columnar batch body: its encoding, the size of constant columns and invalid input."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

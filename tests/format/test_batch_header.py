@@ -1,7 +1,5 @@
 """The batch header: its layout, its flags and invalid values."""
 
-from __future__ import annotations
-
 import struct
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Sealed batches in memory: layout conversion, compaction and header changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's record format: golden bytes, comparison with independent implementations, and invalid input."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

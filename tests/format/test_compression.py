@@ -1,7 +1,5 @@
 """Every codec round-trips, limits its output size and raises a streamlog error for garbage."""
 
-from __future__ import annotations
-
 import builtins
 import gzip
 import random

@@ -1,7 +1,5 @@
 """Bulk decoding of runs of single-record batches: it matches batch-by-batch decoding or returns None."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -9,8 +9,6 @@ It produces, creates topics, and polls and commits as a group member. It continu
 KeyboardInterrupt, with a new consumer if necessary.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Compare the output of a killed writer with the contents of its directory."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from pathlib import Path

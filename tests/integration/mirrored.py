@@ -1,7 +1,5 @@
 """Helpers for mirror tests: filling a source, reading a topic and repeatedly killing a mirror."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """A shop with one program of each kind, whose outputs must not depend on whether it is moved between days."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ owner.start("write_forever('t')")          # runs in a background thread of the 
 owner.kill()                               # SIGKILL
 """
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 After its first record it prints `ready MS`, where MS is the time since it started.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

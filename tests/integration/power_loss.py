@@ -6,8 +6,6 @@ Writes covered by a completed sync survive. Each page written later survives or 
 disk may reorder writes. A write through a descriptor opened with O_DSYNC survives once it has returned.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

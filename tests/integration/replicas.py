@@ -1,7 +1,5 @@
 """Compare the replicas of a partition byte for byte."""
 
-from __future__ import annotations
-
 from itertools import zip_longest
 from typing import Any
 

@@ -4,8 +4,6 @@ No acknowledged record is lost, each producer's records stay in order, consumers
 later lost, and all replicas end up identical. The test prints the longest time without an acknowledgement.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

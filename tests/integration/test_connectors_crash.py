@@ -1,7 +1,5 @@
 """Copy log files through a topic to a database, with repeated kills while the files grow and rotate."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Thread contention: many producers, waiting consumers, lost wake-ups and closing under load."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -5,8 +5,6 @@ writes. Topics and committed offsets must match their acknowledgements. Reopenin
 and clean up unfinished deletions.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

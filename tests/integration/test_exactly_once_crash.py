@@ -1,7 +1,5 @@
 """A read-process-write pipeline copies each record exactly once despite SIGKILL at random times."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

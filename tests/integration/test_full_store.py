@@ -3,8 +3,6 @@
 Each raises a specific error and loses no data, and the cluster recovers when the resource is freed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

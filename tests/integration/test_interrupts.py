@@ -8,8 +8,6 @@ An interrupted call either takes effect or does not, and never affects other cal
 interrupted while working raises on its next call, and a new consumer reads the uncommitted records.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import select

@@ -1,7 +1,5 @@
 """A mirror copies each record once and in order despite repeated SIGKILL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

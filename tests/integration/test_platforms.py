@@ -1,7 +1,5 @@
 """Behavior that each operating system implements in its own way."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

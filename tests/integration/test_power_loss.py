@@ -6,8 +6,6 @@ With `sync="normal"`, the store is consistent and holds a prefix of the data, in
 acknowledged before the last completed sync began.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

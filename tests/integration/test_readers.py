@@ -1,7 +1,5 @@
 """Reading a directory while its owner process writes, deletes, compacts, applies retention or is killed."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Ctrl-C in a caller of a replicated cluster causes no duplicates and no hangs."""
 
-from __future__ import annotations
-
 import random
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A Streams application that is killed or stopped by a signal gives the same results as a normal run."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -5,8 +5,6 @@ follows. The worker continues with the same consumer and producer, or replaces t
 it.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator

@@ -17,8 +17,6 @@ Each output line is written with one call. Upper case marks an acknowledgement a
     F                                      the cluster was closed, which flushes everything
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

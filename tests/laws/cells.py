@@ -7,8 +7,6 @@ An axis is a dict. Its names form the test's ID, as in `test_copy_is_equal[sql_j
 gets its values. The last part of the ID is the backend, if the test uses the fixture `cluster` or `backend`.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The cluster of a cell, and the rule that a correct program logs no warning."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """The sources, sinks and pipeline of law 5."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

@@ -3,8 +3,6 @@
 The model is the list of writes. A query of the table would not do, because it reads the same compacted topic.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import ExitStack
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The columns, cuts and readers of law 7, and its comparison with the import of one file."""
 
-from __future__ import annotations
-
 import csv
 import json
 import random

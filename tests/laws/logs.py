@@ -1,7 +1,5 @@
 """The axes of law 10 for logs: layouts, ways to share a topic, and readers."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The programs that read a `Shop`, each with the result that plain Python computes from the writes."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The axes of SQL: the forms in which a query reads the items, and questions with their answers in Python."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Random programs, each as a streams application, as a persistent query and as DuckDB's batch query."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from streamlog import Streams, col, count, count_distinct, hopping, max_, min_, sum_, tumbling

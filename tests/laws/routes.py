@@ -1,7 +1,5 @@
 """The axes of readers, which return the source's records, and of routes, which copy them to the target."""
 
-from __future__ import annotations
-
 import logging
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The topics of a cell: the source `items`, the target `copies` and the table `shops`."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import functools

@@ -5,8 +5,6 @@ It edits the program once. Records in a late topic or in the dead letters are se
 Run it with `-s` to see the shares of the histories that raised and of the records that were set aside.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

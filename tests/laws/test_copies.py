@@ -4,8 +4,6 @@ Where the sink or SQL differs from the source, a named warning gives a remedy, a
 that need PostgreSQL are in `tests/integration/connectors`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -426,7 +424,9 @@ def stream_totals(cluster):
 
 def sql_totals(cluster):
     rides(cluster)
-    cluster.sql("CREATE TABLE totals AS SELECT station, SUM(n) AS n FROM rides GROUP BY station")
+    cluster.sql(
+        "CREATE TABLE totals AS SELECT SUM(n) AS n FROM rides GROUP BY station"
+    )  # only its key has that
 
 
 def export(cluster, kind, name, **options):

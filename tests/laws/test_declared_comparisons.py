@@ -1,4 +1,4 @@
-"""Law 2, for the declared values that SQL reads as strings: they are compared by value, and keep their type."""
+"""Law 2, for the declared values that JSON has as strings: they are compared by value, and keep their type."""
 
 from contextlib import closing
 from datetime import timedelta
@@ -124,7 +124,9 @@ def test_maximum_of_a_table_follows_its_changes_and_keeps_its_type(scene, field)
     assert answer(scene, "SELECT shop, MAX(detail) AS a FROM items GROUP BY shop", "TABLE") == [(high,)]
     scene.source.write(None, key="r")
     assert scene.sql("SELECT a FROM result") == [(middle,)]
-    assert [column[1] for column in scene.sql("DESCRIBE result") if column[0] == "a"] == ["STRING"]
+    assert dict(map(tuple, scene.sql("DESCRIBE result")))["a"] == (
+        "DECIMAL" if high in DECIMALS else "INTERVAL"
+    )
 
 
 def test_query_that_precedes_the_records_orders_by_value(scene):

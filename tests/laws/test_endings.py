@@ -1,7 +1,5 @@
 """Law 4: however a worker ends, the next one gets every record that it did not finish."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

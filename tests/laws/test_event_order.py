@@ -3,8 +3,6 @@
 A record that is too late under a default limit is in the topic NAME-late instead.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass

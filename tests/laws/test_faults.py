@@ -4,8 +4,6 @@ The scenarios are in `faults/subjects/`, and Kafka's answers to them in `faults/
 `tests/integration/kafka/test_same_fault_answers.py` checks those answers on real brokers.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -13,6 +13,7 @@ import pytest
 import streamlog
 from streamlog import aio
 from streamlog.aio.waiting import Workers
+from streamlog.client.cluster_core import runtime_of
 from streamlog.client.reading import new_records
 from streamlog.client.topics.feed import Feed
 from streamlog.errors import ClosedError, ConfigError, DeserializationError, OffsetOutOfRangeError
@@ -174,6 +175,67 @@ def test_heartbeat_passes_the_records_of_other_keys(cluster):
     feed.close()
     with pytest.raises(ClosedError, match="after=feed"):
         feed.poll()
+
+
+@cells(is_subscribed={"log": False, "subscription": True}, where=lambda backend, **names: backend != "kafka")
+def test_iteration_and_poll_move_the_cursor_alike(cluster, is_subscribed):
+    topic = declare(cluster)
+    iterated, polled = (topic.read(key="a", follow=True) for _ in range(2))
+    assert not is_subscribed or iterated.poll() == polled.poll() == []
+    with OtherTransaction(cluster) as other:
+        for commits in True, False:
+            for number, key in (0, "a"), (0, "b"), (1, "a"):
+                other.send(topic, number, key, partition=number)
+            other.end(commits)
+    assert sorted(values(polled.poll())) == sorted(values(islice(iterated, 2))) == [0, 1]
+    assert iterated.cursor == polled.cursor == topic.read(last=0, follow=True).cursor
+
+
+def test_cursor_passes_the_marker_of_a_partition_that_it_has_read(cluster):
+    topic = declare(cluster)
+    with OtherTransaction(cluster) as other:
+        for number in range(2):
+            other.send(topic, number, "a", partition=number)
+        other.end(commits=True)
+    with closing(topic.read(follow=True)) as feed:
+        assert next(feed).partition == 0
+    topic[0].delete_records(2)
+    assert values(topic.read(after=feed.cursor)) == [1]
+
+
+def test_idle_feed_outlasts_the_deletion_of_aborted_records(cluster):
+    topic = declare(cluster)
+    with closing(topic.read(follow=True)) as feed, OtherTransaction(cluster) as other:
+        assert feed.poll() == []
+        other.send(topic, -1, "a", partition=1)
+        other.end(commits=False)
+        until(lambda: feed._feed._subscription.reader.ends[1] == 2)
+        topic[1].delete_records(2)
+        topic.write(1, "a", partition=0)
+        assert next(feed).value == 1
+
+
+def test_cursor_on_kafka_has_the_time_of_its_last_record(tmp_path, monkeypatch):
+    pytest.importorskip("confluent_kafka")
+    with (
+        streamlog.open(tmp_path, sync="off") as owner,
+        streamlog.connect(f"kafka://{owner.listen().bootstrap_servers}") as remote,
+    ):
+        table = declare(owner, table=True)
+        table.write(0, "a")
+        unused, feed = (declare(remote, table=True).read(last=0, follow=True) for _ in range(2))
+        clock = runtime_of(remote).clock
+        later_ms = clock.wall_ms() + 2 * 86_400_000
+        monkeypatch.setattr(type(clock), "wall_ms", lambda _: later_ms)
+        table.write(1, "a")
+        with closing(feed):
+            assert next(feed).value == 1
+        for value in 2, 3, 4:
+            table.write(value, "a")
+        owner.clean()
+        assert values(declare(remote, table=True).read(after=feed.cursor)) == [3, 4]
+        with pytest.raises(OffsetOutOfRangeError, match="deletion"):
+            unused.poll()
 
 
 @cells(sample=3)

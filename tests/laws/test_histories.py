@@ -3,8 +3,6 @@
 If records that it needs are gone, it says so.
 """
 
-from __future__ import annotations
-
 from streamlog import StreamlogError
 from tests.laws.cells import cells
 from tests.laws.histories import HISTORIES

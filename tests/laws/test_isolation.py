@@ -172,7 +172,7 @@ def test_bounds_of_an_export_apply_after_an_open_transaction(cluster):
         with cluster.producer() as producer:
             producer.send_many(table, [("a", Row(version)) for version in (1, 2, 3)])
         assert table.to_arrow(latest=True, start=2, end=3)["version"].to_pylist() == [2]
-        assert len(table.to_arrow(latest=True, start=4)) == len(table.to_arrow()) == 0
+        assert len(table.to_arrow(latest=True, start=4)) == len(table.to_arrow(latest=False)) == 0
 
 
 def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch, pytestconfig):
@@ -181,12 +181,12 @@ def test_row_that_is_compacted_during_a_lookup_is_found(cluster, monkeypatch, py
             "it interrupts the loading of a copy; test_indexed_lookups.py has the same case for an index"
         )
 
-    def compact_meanwhile(rows, part):
+    def compact_meanwhile(rows, *arguments):
         monkeypatch.undo()
         table.write(Row(2), key="a", partition=1)
         table.write(Row(3), key="c", partition=1)
         cluster.clean()
-        rows.add(part)
+        rows.add(*arguments)
 
     table = declare(cluster, min_cleanable_dirty_ratio=0)
     table.write(Row(0), key="b", partition=0)

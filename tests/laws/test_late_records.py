@@ -3,8 +3,6 @@
 Each cell runs the records of some keys alone, and then after other keys have moved stream time far ahead.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from streamlog import Streams, col

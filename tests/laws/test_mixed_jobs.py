@@ -4,8 +4,6 @@ Each cell runs some jobs alone, and then among neighbors that keep the workers b
 simulated, and every attempt takes time, so that more retries are due than the workers can start.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import count
 

@@ -3,8 +3,6 @@
 The matrix is calls x outages x processes, in virtual time. asyncio and the commands need real threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

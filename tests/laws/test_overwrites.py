@@ -10,10 +10,12 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio
-from streamlog.client.groups import row_claims
+from streamlog.client.groups import poll_commits, row_claims
 from streamlog.client.groups.row_claims import RowClaims
+from streamlog.client.producing import attempts
+from streamlog.client.producing.attempts import Attempts
+from streamlog.client.services.conflict_lines import Place
 from streamlog.client.services.internals import runtime_of
-from streamlog.client.topics.row_update import RowUpdate
 from streamlog.client.topics.topic import records_of
 from streamlog.errors import RowConflictError
 from tests.laws.cells import cells
@@ -105,11 +107,18 @@ def test_process_waits_for_a_transaction_that_was_open_at_its_read(cluster, tabl
     assert table.get(KEY) == (21 if commits else 11)
 
 
+@pytest.fixture
+def long_claims(monkeypatch):
+    monkeypatch.setattr(attempts, "CLAIM_MS", 60_000)
+
+
+@pytest.mark.usefixtures("long_claims")
 @cells(
-    rival={"update": (update, (RowUpdate, "_pause")), "group": (other_group, (row_claims, "pause"))},
+    interfere={"update": update, "group": other_group},
+    commits={"commits": True, "transactions": False},
     where=in_a_directory,
 )
-def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
+def test_others_wait_for_the_second_attempt(cluster, table, interfere, commits, monkeypatch):
     def incremented(record):
         old = table.get(KEY)
         calls.append(pool.submit(interfere, cluster, table))
@@ -119,10 +128,11 @@ def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
             assert is_waiting.wait(30)
         return old + 1
 
-    interfere, waiter = rival
+    if not commits:
+        monkeypatch.setattr(poll_commits, "COMMIT_BYTES_MAX", 0)
     calls = []
     is_waiting = Event()
-    before_next_call(monkeypatch, *waiter, is_waiting.set)
+    before_next_call(monkeypatch, Attempts, "next_pause_ms", is_waiting.set)
     with ThreadPoolExecutor() as pool:
         process(cluster, table, incremented)
     assert len(calls) == 2
@@ -132,23 +142,29 @@ def test_others_wait_for_the_second_attempt(cluster, table, rival, monkeypatch):
 def test_second_attempt_waits_for_a_record_just_before_its_claim(cluster, table, monkeypatch):
     seen = []
     with OtherTransaction(cluster) as other:
-        before_next_call(monkeypatch, RowClaims, "claim", lambda: other.send(table, 30, KEY))
-        before_next_call(monkeypatch, row_claims, "pause", lambda: other.end(True))
+        before_next_call(monkeypatch, RowClaims, "take_turn", lambda: other.send(table, 30, KEY))
+        before_next_call(monkeypatch, Attempts, "next_pause_ms", lambda: other.end(True))
         process(cluster, table, interrupted_increment(cluster, table, update, seen))
     assert seen == [10, 30]
     assert table.get(KEY) == 31
 
 
-def test_update_does_not_wait_for_a_later_claim(cluster, table, monkeypatch):
-    claims = RowClaims(runtime_of(cluster), lambda: cluster.producer(transactional_id="claims"))
-    rows = {records_of(table).rows.overwrites: [Record(table.name, key=b"7", value=b"0")]}
-    before_next_call(monkeypatch, RowUpdate, "step", lambda: claims.claim(rows))
-    before_next_call(monkeypatch, RowUpdate, "_pause", claims.release)
-    update(cluster, table)
-    assert claims.ticket is not None
-    update(cluster, table)
-    assert claims.ticket is None
-    assert table.get(KEY) == 30
+@pytest.mark.usefixtures("long_claims")
+def test_update_does_not_wait_for_a_later_claim(cluster, table):
+    def incremented(record):
+        old = table.get(KEY)
+        if updates:  # the second one runs while the worker has its claim
+            Context().run(updates.pop().run)
+        return old + 1
+
+    updates = [begun_update(cluster, table) for _ in range(2)]
+    process(cluster, table, incremented)
+    assert table.get(KEY) == 31
+
+
+def begun_update(cluster, table):
+    """Return an update that has its ticket, and that has not read its row yet."""
+    return records_of(table).updating(KEY, lambda old: old + 10, 0, None, Place(runtime_of(cluster).waiter()))
 
 
 @pytest.fixture
@@ -164,11 +180,8 @@ def test_process_outlasts_many_updates_that_began_before_its_claim(cluster, tabl
             Context().run(updates.pop().run)
         return old + 1
 
-    with cluster.producer() as producer:
-        updates = [
-            RowUpdate(cluster, records_of(table), producer, KEY, lambda old: old + 10, 0) for _ in range(20)
-        ]
-        process(cluster, table, incremented)
+    updates = [begun_update(cluster, table) for _ in range(20)]
+    process(cluster, table, incremented)
     assert not updates
     assert table.get(KEY) == 211
 

@@ -83,6 +83,8 @@ EXEMPT = {
     "It selects requests by the topic's name": """
         testing.Faults.delay testing.Faults.drop_next testing.Faults.fail_next testing.Faults.judge""",
     "It has a matrix of its own, in test_updates.py": "Topic.update",
+    "It is compared with a model, in tests/client/topics/test_table_update.py": "Topic.update_all",
+    "It is compared with `items`, in tests/client/topics/test_find.py": "Topic.find",
     "It takes bytes, and applies no serializer": "Producer.send_columns",
     "It reads only the positions and headers of dead letters": "connectors.pending_letters connectors.resent_filter",
     "It writes log messages in a layout of its own": "connectors.LogHandler.__init__",

@@ -4,8 +4,6 @@ Each fault lasts longer than a test may take, so a send that waits for the follo
 the clock instead of waiting for a timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 

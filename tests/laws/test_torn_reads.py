@@ -140,6 +140,11 @@ def query(text):
     return lambda cluster: distinct(cluster.sql(text))
 
 
+def read_after(cluster):
+    table = declare(cluster)
+    return versions(table.read(after=table.read(follow=True).cursor))
+
+
 def assigned(cluster):
     with cluster.consumer(stop_at_end=True) as consumer:
         consumer.assign([("rows", 0), ("rows", 1)])
@@ -222,7 +227,10 @@ def console(cluster):
 READERS = {
     "read": lambda cluster: versions(declare(cluster).read()),
     "read_since": lambda cluster: versions(declare(cluster).read(since="1h")),
+    "read_until": lambda cluster: versions(declare(cluster).read(until=2**62)),
+    "read_after": read_after,
     "read_last": lambda cluster: versions(declare(cluster).read(last=1_000)),
+    "read_last_until": lambda cluster: versions(declare(cluster).read(last=1_000, until=2**62)),
     "read_key": of_some_keys(lambda table, key: versions(table.read(key=key))[key]),
     "read_key_last": of_some_keys(lambda table, key: versions(table.read(key=key, last=1))[key]),
     "aio_read": aio_read,
@@ -353,6 +361,16 @@ def test_read_keeps_its_end_if_compaction_has_not_passed_it(rewriter):
     first = next(records)
     rewriter.write()
     assert versions([first, *records]) == dict.fromkeys(KEYS, 2)
+
+
+def test_guest_reads_the_replacements_in_a_topic_that_has_become_compacted(rewriter, monkeypatch):
+    rewriter.table.alter_config(cleanup_policy="delete")
+    rewriter.write()
+    with open_guest("data") as guest:
+        assert len(list(guest.topic("rows").read())) == len(KEYS)
+        rewriter.table.alter_config(cleanup_policy="compact")
+        rewriter.before_fetches(monkeypatch, HISTORIES["all_once"])
+        check(stored(guest.topic("rows").read()), 1, rewriter)
 
 
 def test_read_continues_at_a_new_leader_that_has_not_been_compacted(tmp_path, monkeypatch):

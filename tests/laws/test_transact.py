@@ -6,6 +6,7 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
+from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 
@@ -13,7 +14,7 @@ import pytest
 
 from streamlog import aio
 from streamlog.aio.waiting import Workers
-from streamlog.client.services.appender import Appender
+from streamlog.client.producing.committer import Committer
 from streamlog.client.transact.calls import _Calls
 from streamlog.errors import IllegalStateError, UnsupportedOperationError
 from tests.laws.cells import cells
@@ -58,7 +59,7 @@ READS = {
     "items": lambda transaction, table: dict(transaction.items(table)).get(KEY, 0),
 }
 # Only the broker can notice what happens just before the batch is sent.
-STAGES = {"after_function": (_Calls, "_commit"), "before_sending": (Appender, "append")}
+STAGES = {"after_function": (_Calls, "_commit"), "before_sending": (Committer, "commit")}
 
 
 @cells(
@@ -94,24 +95,28 @@ def test_writes_rest_on_current_rows(cluster, rival, stage, read, target, index,
 
 
 @cells(read=READS, raises={"result": False, "exception": True}, where=in_a_directory, sample=4)
-def test_outcome_without_writes_is_validated(cluster, read, raises):
-    table = declare(cluster)
-    seen = []
+def test_outcome_without_writes_rests_on_one_moment(cluster, read, raises):
+    table, seen = declare(cluster), []
+    copies = cluster.declare_topic("copies", key=int, value=int, table=True, partitions=2)
+
+    def write_both(transaction):
+        for target in table, copies:
+            transaction.write(target, len(seen) + 1, key=KEY)
 
     def check(transaction):
-        seen.append(read(transaction, table))
-        if len(seen) == 1:
-            Context().run(table.write, 20, key=KEY)
+        first = read(transaction, table)
+        Context().run(cluster.transact, write_both)
+        seen.append((first, read(transaction, copies)))
         if raises:
             raise LookupError(seen[-1])
         return seen[-1]
 
     if raises:
-        with pytest.raises(LookupError, match="20"):
+        with pytest.raises(LookupError, match="1, 1"):
             cluster.transact(check)
     else:
-        assert cluster.transact(check) == 20
-    assert seen == [0, 20]
+        assert cluster.transact(check) == (1, 1)
+    assert seen == [(0, 1), (1, 1)]
 
 
 @cells(read=READS, commits={"commit": True, "abort": False}, index=INDEXES, where=in_a_directory, sample=8)
@@ -121,23 +126,33 @@ def test_read_waits_for_an_open_transaction(cluster, read, commits, index, monke
     seen = []
     with OtherTransaction(cluster) as other:
         other.send(table, 20, KEY)
-        before_next_call(monkeypatch, _Calls, "_pause", lambda: other.end(commits))
+        before_next_call(monkeypatch, _Calls, "pause", lambda: other.end(commits))
         cluster.transact(lambda transaction: seen.append(read(transaction, table)))
     assert seen == [20 if commits else 10]
+
+
+@dataclass
+class Row:
+    number: int
+    group: int
+
+
+def row_of(number):
+    return Row(number, number % 4)
 
 
 @cells(index=INDEXES, route=ROUTES, seed={"1": 1, "2": 2}, where=in_a_directory, sample=4)
 def test_random_history_is_serializable(cluster, index, route, seed):
     """The offsets of a log with one partition give the order of the commits, in which each read must be repeatable."""
     tables = [
-        cluster.declare_topic(name, key=int, value=int, table=True, partitions=3, index=index)
+        cluster.declare_topic(name, key=int, value=Row, table=True, partitions=3, index=index)
         for name in "ab"
     ]
     commits = cluster.declare_topic("commits", value=int)
 
     def run(number):
         rng = random.Random(f"{seed} {number}")
-        kinds = rng.choices(["get", "items", "write", "delete"], [6, 1, 4, 1], k=rng.randint(2, 5))
+        kinds = rng.choices(["get", "items", "find", "write", "delete"], [5, 1, 4, 5, 1], k=rng.randint(2, 5))
         steps = [(kind, rng.randrange(2), rng.randrange(4)) for kind in kinds]
 
         def function(transaction):
@@ -147,14 +162,16 @@ def test_random_history_is_serializable(cluster, index, route, seed):
                     results.append(transaction.get(tables[table], key))
                 elif kind == "items":
                     results.append(dict(transaction.items(tables[table])))
+                elif kind == "find":
+                    results.append(dict(transaction.find(tables[table], group=key)))
                 else:
-                    transaction.write(tables[table], number if kind == "write" else None, key=key)
+                    transaction.write(tables[table], row_of(number) if kind == "write" else None, key=key)
             if number % 4:
                 transaction.write(commits, number)
             return results
 
         if number % 4 == 0:
-            steps = [step for step in steps if step[0] in ("get", "items")]
+            steps = [step for step in steps if step[0] in ("get", "items", "find")]
         return steps, route(cluster, function)
 
     def replay(state, number):
@@ -163,8 +180,10 @@ def test_random_history_is_serializable(cluster, index, route, seed):
         for kind, table, key in outcomes[number][0]:
             if kind in ("get", "items"):
                 results.append(state[table].get(key) if kind == "get" else dict(state[table]))
+            elif kind == "find":
+                results.append({own: row for own, row in state[table].items() if row.group == key})
             elif kind == "write":
-                state[table][key] = number
+                state[table][key] = row_of(number)
             else:
                 state[table].pop(key, None)
         return state, results == outcomes[number][1]
@@ -192,6 +211,7 @@ OUTSIDE = {
     "get": lambda cluster, table: lambda: table.get(KEY),
     "in": lambda cluster, table: lambda: KEY in table,
     "items": lambda cluster, table: table.items,
+    "find": lambda cluster, table: lambda: table.find(value=1),
     "read": lambda cluster, table: table.read,
     "write": lambda cluster, table: lambda: table.write(1, key=KEY),
     "update": lambda cluster, table: lambda: table.update(KEY, abs, 1),
@@ -220,6 +240,7 @@ def test_call_outside_the_transaction_is_refused(cluster, prepare, route):
 OUTSIDE_IN_ASYNCIO = {
     "get": lambda own: (own.table.get, KEY),
     "items": lambda own: (own.table.items,),
+    "find": lambda own: (partial(own.table.find, value=1),),
     "read": lambda own: (own.table.read,),
     "partition": lambda own: (own.table[0].read,),
     "write": lambda own: (own.table.write, 1, KEY),

@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 import pytest
 
 from streamlog import DELETE, Topic, aio
-from streamlog.client.services.appender import Appender
+from streamlog.client.producing.committer import Committer
 from streamlog.client.topics.row_update import RowUpdate
-from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.errors import IllegalStateError
 from tests.laws.cells import cells
 from tests.laws.rivals import (
     KEY,
@@ -26,7 +26,7 @@ SELECTED_ON_KAFKA = ["test_transaction_that_misses_its_own_record_is_aborted"]
 
 
 # The method before which it happens. Only the leader can notice what happens just before the batch is sent.
-STAGES = {"in_function": (RowUpdate, "propose"), "before_sending": (Appender, "append")}
+STAGES = {"in_function": (RowUpdate, "propose"), "before_sending": (Committer, "commit")}
 
 
 @cells(
@@ -49,7 +49,7 @@ def test_update_overwrites_only_what_it_has_seen(cluster, rival, stage, policy, 
 
 
 @cells(
-    stage={"before": (RowUpdate, "step"), **STAGES},
+    stage={"before": (RowUpdate, "advance"), **STAGES},
     commits={"commit": True, "abort": False},
     memory={"in_memory": "512", "scanned": "0"},
     where=in_a_directory,
@@ -61,7 +61,7 @@ def test_update_waits_for_a_transaction_on_its_key(cluster, stage, commits, memo
     table.write(10, key=KEY)
     with OtherTransaction(cluster) as other:
         before_next_call(monkeypatch, *stage, lambda: other.send(table, 20, KEY))
-        before_next_call(monkeypatch, RowUpdate, "_pause", lambda: other.end(commits))
+        before_next_call(monkeypatch, RowUpdate, "pause", lambda: other.end(commits))
         assert table.update(KEY, increment) == table.get(KEY) == (21 if commits else 11)
 
 
@@ -198,11 +198,7 @@ def test_process_keeps_a_field_that_was_added_to_its_class(cluster):
 def test_unchanged_row_is_written_only_to_renew_it(cluster, retention):
     table = declare(cluster, retention_ms=retention)
     assert table.update(KEY, lambda holder: holder, default=1) == 1
-    if retention == -1:
-        assert table.update(KEY, lambda holder: holder or 2) == 1
-    else:
-        with pytest.raises(ConfigError, match=r"renew=True.*renew=False"):
-            table.update(KEY, lambda holder: holder or 2)
+    assert table.update(KEY, lambda holder: holder or 2) == 1
     assert table.update(KEY, lambda holder: holder or 2, renew=False) == 1
     assert [record.value for record in table.read()] == [1]
     assert table.update(KEY, lambda holder: holder or 2, renew=True) == 1

@@ -2,7 +2,7 @@
 
 import dataclasses
 import math
-import re
+from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Literal
@@ -13,7 +13,7 @@ import msgspec
 import pydantic
 import pytest
 
-from streamlog import StreamlogError, Streams, serde
+from streamlog import StreamlogError, serde
 from streamlog.errors import RecordTooLargeError
 from tests.laws import classes
 from tests.laws.cells import cells
@@ -191,11 +191,40 @@ class Admin(Account):
     rights: str
 
 
+class Integration(pydantic.BaseModel):
+    hook: Webhook
+
+
+class Login(pydantic.BaseModel):
+    token: pydantic.SecretStr | None
+
+
 MISTAKES = {
     "secret": (Webhook, Webhook(signing_key="hunter2"), "signing_key"),
     "schema": (serde.json_schema(Webhook), Webhook(signing_key="hunter2"), "signing_key"),
-    "subclass": (Account, Admin(name="a", rights="all"), "rights"),
+    "nested": (Integration, Integration(hook=Webhook(signing_key="hunter2")), "signing_key"),
 }
+Activity = dataclass_of(details=dict[str, Any])
+# The declared type, a value that it refuses, and one that it accepts.
+ODD_VALUES = {
+    "subclass": (Account, Admin(name="a", rights="all"), Account(name="a")),
+    "untyped": (Activity, Activity({"fee": Decimal("7.50")}), Activity({"fee": None})),
+    "optional_secret": (Login, Login(token="hunter2"), Login(token=None)),
+}
+
+
+@cells(odd=ODD_VALUES)
+def test_odd_value_fails_only_its_own_job(cluster, warned, odd):
+    declared, refused, accepted = odd
+    log = cluster.declare_topic("log", value=declared, partitions=2)
+    jobs = cluster.declare_topic("jobs", value=int, partitions=2)
+    for number in range(4):
+        jobs.write(number)
+    queue = cluster.share_group("workers", [jobs])
+    queue.run(lambda job: log.write(refused if job.value == 1 else accepted), retries=0, stop_at_end=True)
+    assert [record.value for record in log.read()] == [accepted] * 3
+    assert [job.value for job in queue.failed()] == [1]
+    warned.take()
 
 
 @pytest.mark.registry
@@ -282,21 +311,14 @@ def test_integral_float_is_converted_as_a_whole_key_or_value(scene, writer, decl
 
 
 @cells(writer=WITH_CLASS, kind=only(CLASSES, "dataclass", "pydantic", "union"), where=exists)
-def test_rejection_names_a_serializer_that_writes_the_value(scene, warned, writer, kind):
-    model = kind(int)
-    scene.declare_target(model.declared)
-    message = rejection(writer, scene, model, 4.5)
-    option, source = re.search(r'To write it anyway, .*?(\w+)=("\w+"|serde.*?\))', message).groups()
-    options = {option: eval(source, vars(classes) | {"serde": serde})}
-    value = model.unvalidated(4.5)
-    if "stream" in writer.__name__:
-        app = Streams(scene.cluster, "advised")
-        app.stream(scene.source).map(lambda _: value).to(scene.target, **options)
-        app.run(stop_at_end=True)
-    else:
-        with scene.cluster.producer(**options) as producer:
-            producer.send(scene.target, value, key="k")
-    assert [b'"detail":4.5' in record.value for record in scene.cluster.topic("copies").read()] == [True]
+def test_rejected_value_is_written_with_the_advised_type(scene, warned, writer, kind):
+    narrow, wide = kind(int), kind(float)
+    scene.declare_target(narrow.declared)
+    message = rejection(writer, scene, narrow, 4.5)
+    assert "declare the topic with a type that accepts it" in message and "serializer=" not in message
+    topic = scene.cluster.declare_topic("advised", value=wide.declared, partitions=2)
+    topic.write(wide.item(4.5))
+    assert values_of(topic.read()) == [wide.item(4.5)]
     warned.take()
 
 

@@ -1,7 +1,5 @@
 """Each way to read a topic, as a function that passes the values to a handler. Also runs as a process."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -3,8 +3,6 @@
 A writer raises the error of a rejected record, unless it is given another error policy.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 import sqlite3

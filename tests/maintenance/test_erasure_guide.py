@@ -1,7 +1,5 @@
 """The guide to erasing a user keeps everyone else's records."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 import time

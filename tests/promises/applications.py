@@ -1,7 +1,5 @@
 """A Streams application and persistent SQL queries that one release starts and later releases resume."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any

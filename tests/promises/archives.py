@@ -1,7 +1,5 @@
 """Archives of work that a release left half done, and the date at which to resume it."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import zipfile

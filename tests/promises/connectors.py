@@ -4,8 +4,6 @@ The archive holds the log directory together with the files and databases on bot
 their positions next to their output. All paths are relative to the current directory.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

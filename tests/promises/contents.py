@@ -3,8 +3,6 @@
 `tests/promises/write.py` does this for the archives that it adds. An entry that exists is never changed.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from pathlib import Path

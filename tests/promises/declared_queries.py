@@ -3,8 +3,6 @@
 The archive matters only for f7d9e60a, whose rules differ. To write it, pass `start_declared_queries` to `write_archive`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone

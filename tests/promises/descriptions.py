@@ -1,7 +1,5 @@
 """Topics with every form of description, and with declarations that a release has stored despite a warning."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import field, make_dataclass
 from pathlib import Path

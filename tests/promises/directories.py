@@ -5,8 +5,6 @@ mirror           a resumable copy of some of those topics
 three-brokers    copied while open, as `kill -9` would leave it: replicas after a failover
 """
 
-from __future__ import annotations
-
 import time
 import zipfile
 from collections.abc import Iterator

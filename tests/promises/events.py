@@ -1,7 +1,5 @@
 """Event stores with a query and a sink, which one release starts and later releases resume."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from streamlog import Cluster, connectors, serde

@@ -1,7 +1,5 @@
 """File imports that one release starts, with encodings that it has detected and with keys that it has seen repeated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sources of rotated logs and a Parquet sink that one release starts and later releases resume."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

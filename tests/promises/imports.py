@@ -1,7 +1,5 @@
 """An imported table with a sink and two queries, which one release starts and later releases resume."""
 
-from __future__ import annotations
-
 from streamlog import Cluster, connectors
 from streamlog.connectors.settings import endpoints
 from tests.promises.archives import execute, open_after

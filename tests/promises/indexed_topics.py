@@ -3,8 +3,6 @@
 A release that gave a key another slot in the index would not find its row.
 """
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from streamlog import Cluster, Topic

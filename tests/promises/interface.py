@@ -4,17 +4,13 @@ An object returned by a public function is public too, such as the future from `
 are therefore found through the annotations of public functions, properties and fields.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import importlib
 import inspect
 import pkgutil
-import sys
 import typing
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -235,29 +231,11 @@ class Shown:
 
 
 def annotations(what: Any) -> dict[str, Any]:
-    """Return the type hints, resolving names that are imported only for type checking."""
-    guarded: dict[str, object] = {}
-    for owner in getattr(what, "__mro__", (what,)):
-        module = getattr(owner, "__module__", None) or ""
-        if module.startswith("streamlog"):
-            guarded = {**imported_for_types(module), **guarded}
+    """Return the type hints, which a C class lacks."""
     try:
-        return typing.get_type_hints(what, localns=guarded)
-    except NameError, TypeError:  # a C class, or a typing name from another Python version
+        return typing.get_type_hints(what)
+    except TypeError:
         return {}
-
-
-@cache
-def imported_for_types(module: str) -> dict[str, object]:
-    """Return the names that a module imports under `if TYPE_CHECKING`."""
-    names: dict[str, object] = {}
-    for node in ast.parse(inspect.getsource(sys.modules[module])).body:
-        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
-            imports = ast.Module(
-                [one for one in node.body if isinstance(one, (ast.ImportFrom, ast.Import))], []
-            )
-            exec(compile(imports, module, "exec"), names)
-    return names
 
 
 def errors() -> Facts:

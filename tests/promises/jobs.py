@@ -1,7 +1,5 @@
 """Job queues that one release leaves with finished, dead, released, waiting, scheduled and periodic jobs."""
 
-from __future__ import annotations
-
 from streamlog import Cluster, ShareGroup
 from tests.promises.archives import open_after
 

@@ -4,8 +4,6 @@ A name is shown if the API reference renders it, or if it appears in the code of
 outside `docs/internals/`.
 """
 
-from __future__ import annotations
-
 import json
 import pkgutil
 import re

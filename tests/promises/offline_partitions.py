@@ -1,7 +1,5 @@
 """A directory that was closed while its partitions had no leader, with and without eligible leader replicas."""
 
-from __future__ import annotations
-
 from tests.promises.archives import open_after
 
 TOPICS = {"classic": False, "eligible": True}

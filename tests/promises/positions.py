@@ -3,8 +3,6 @@
 Each round adds `PER_ROUND` numbers to every input. The archive has round 0.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Collection

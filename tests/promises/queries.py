@@ -4,8 +4,6 @@ The input comes in rounds. A release processes round 0 and leaves round 1 waitin
 round before it, so the results are right only if the stored state is found and understood.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import date, timedelta
 from decimal import Decimal

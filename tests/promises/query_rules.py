@@ -5,8 +5,6 @@ query can continue only from its state. The archive matters only for releases th
 them creates the queries that it supports.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import dataclass

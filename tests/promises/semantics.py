@@ -1,7 +1,5 @@
 """Queries with the semantics and the lookups that were the default before standard semantics."""
 
-from __future__ import annotations
-
 from tests.promises.archives import open_after
 
 JOIN = "SELECT u.city, COUNT(*) AS n FROM orders o JOIN users u ON o.who = u.id GROUP BY u.city"

@@ -4,8 +4,6 @@ It drops the group of None, writes 10.0 as a key, reads a log's times as written
 keeps the records of a join only for its window.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Sinks of a table and of keyed events that one release starts and later releases resume."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog import Cluster, connectors

@@ -5,8 +5,6 @@ strings, distinct counts as lists, subscriptions without a timestamp, and no man
 late record's `distinct` entry in whitespace.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A table with a consumer group and a queue that have read it, and one group that is behind."""
 
-from __future__ import annotations
-
 from tests.promises.archives import open_after
 
 

@@ -1,7 +1,5 @@
 """Later releases neither lose nor double count the results that an earlier release computed."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A program that a release has started continues with the results that it would have had without the upgrade."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path
@@ -18,7 +16,7 @@ UP_TO_0_4_0 = {"1fc93dee", "2b51ac24", "6f77554a", "9121895d", "ade8dc3c", "f7d9
 # Their queries have no zones in their keys.
 TIME_KEYS = ("by_time rows", "kinds rows")
 KEPT_TYPES = {r", tzinfo=datetime\.timezone\.utc": ""}
-# This one wrote no zones at all, so its queries keep the types of all their columns.
+# This one wrote no zones at all, so its queries keep naive times. A copy also keeps its strings.
 WITHOUT_ZONES = "f7d9e60a"
 KEPT_STRINGS = {
     r"text_for_uuid=UUID\(('.*?')\)": lambda match: f"text_for_uuid={match[1].upper()}",
@@ -54,8 +52,9 @@ FILES = ("csv", "jsonl", "parquet")
 
 def as_continued(release, program, results):
     """Change the results of a new program into those of one that a release up to 0.4.0 has started."""
-    results, types = dict(results), KEPT_TYPES | (KEPT_STRINGS if release == WITHOUT_ZONES else {})
+    results = dict(results)
     for name, lines in results.items():
+        types = KEPT_TYPES | (KEPT_STRINGS if release == WITHOUT_ZONES and name == "copied" else {})
         is_of_query = program in ("sql-aggregates", "sql-joins") or name == "copied"
         if is_of_query and (release == WITHOUT_ZONES or name in TIME_KEYS):
             for pattern, replacement in types.items():

@@ -1,7 +1,5 @@
 """Connectors resume from the positions that an earlier release stored."""
 
-from __future__ import annotations
-
 import sqlite3
 import zipfile
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Every stored directory opens with all its records and committed offsets, before and after its upgrade."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

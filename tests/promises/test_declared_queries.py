@@ -1,7 +1,5 @@
 """Queries on declared topics from before SQL kept zones and wrote classes resume with their state and keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Stored descriptions load as their release loaded them, and unchanged declarations start."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -39,5 +37,8 @@ def test_unchanged_declarations_start_and_keep_the_columns(expected):
         before = columns(cluster, expected)
         for _ in range(2):
             declare_all(cluster)
-        assert columns(cluster, expected) == before
+        after = columns(cluster, expected)
+        if "generic" in after:  # a class with type arguments had no columns up to 0.5.0
+            assert (before.pop("generic"), [field.name for field in after.pop("generic")]) == ((), ["lot"])
+        assert after == before
         assert cluster.sql("SELECT x FROM inherited")[0].x == "south"

@@ -1,7 +1,5 @@
 """A directory written by an earlier release opens with all its data, accepts writes and stays valid."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from pathlib import Path

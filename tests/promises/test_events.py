@@ -1,7 +1,5 @@
 """Event stores keep their histories and versions, and their queries and sinks keep their keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import ConnectorError, VersionConflictError

@@ -1,7 +1,5 @@
 """File imports of earlier releases keep their positions and the meaning of their rows."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from datetime import date
 from pathlib import Path

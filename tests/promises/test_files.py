@@ -1,7 +1,5 @@
 """Sources of rotated logs and Parquet sinks resume from the positions that an earlier release stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

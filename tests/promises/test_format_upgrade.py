@@ -21,6 +21,7 @@ ARCHIVES = {
     2: ("2b51ac24/three-brokers.zip", "data"),
     3: ("2b51ac24/events.zip", "."),
     4: ("2b51ac24/indexed-topics.zip", "."),
+    5: ("06c2f7b3/indexed-topics.zip", "."),
 }
 KILLED = """
 import os, signal, sys
@@ -103,8 +104,8 @@ def test_writer_upgrades_while_a_reader_is_open(number, shared):
         with open_after(1, shared=shared, log_cleaner_enable=False) as cluster:
             cluster.backup("copy")
         assert set(reader.topics) >= set(topics)
-    assert read_format("data") == format_file.StoreFormat(5, streamlog.__version__)
-    assert (read_format("copy").number, records()) == (5, expected)
+    assert read_format("data") == format_file.StoreFormat(6, streamlog.__version__)
+    assert (read_format("copy").number, records()) == (6, expected)
 
 
 def test_restore_returns_to_the_format_of_the_backup(number):
@@ -121,7 +122,7 @@ def test_vacuum_upgrades_and_repair_does_not(number):
     repair("data")
     assert read_format("data").number == number
     streamlog.vacuum("data")
-    assert read_format("data").number == 5
+    assert read_format("data").number == 6
 
 
 @pytest.mark.parametrize("number", [1, 4], indirect=True)  # they need no recovery
@@ -137,16 +138,16 @@ def test_nothing_is_written_if_the_upgrade_fails(number, monkeypatch):
 
 
 @pytest.mark.posix("SIGKILL")
-@pytest.mark.parametrize("number", [1, 4], indirect=True)
+@pytest.mark.parametrize("number", [1, 5], indirect=True)
 def test_kill_at_each_step_of_the_upgrade(number):
     expected, original, found = records(), files(), []
     while is_killed(len(found), "open_after(1, log_cleaner_enable=False).close()"):
         found.append(read_format("data").number)
         assert records() == expected
         open_after(1, log_cleaner_enable=False).close()
-        assert (read_format("data").number, records()) == (5, expected)
+        assert (read_format("data").number, records()) == (6, expected)
         _put_back(original)
-    assert found == sorted(found) and set(found) == {number, 5}
+    assert found == sorted(found) and set(found) == {number, 6}
 
 
 @pytest.mark.posix("SIGKILL")
@@ -162,7 +163,7 @@ def test_killed_restore_never_leaves_new_data_under_an_earlier_format(number):
         open_after(1, log_cleaner_enable=False).close()
         found.append((left, [old, new].index(records())))
         _put_back(original)
-    assert set(found) == {(5, 1), (5, 0), (2, 0)}
+    assert set(found) == {(6, 1), (6, 0), (2, 0)}
 
 
 def _put_back(original):

@@ -1,7 +1,5 @@
 """An import copies only what has changed since an earlier release ran it, and its sink and queries follow."""
 
-from __future__ import annotations
-
 from collections import Counter
 from decimal import Decimal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The index that an earlier release built finds the same rows, and is extended by new writes."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -3,8 +3,6 @@
 `names.json` records them. A change may edit that file if the changelog has the change's upgrade step.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A job queue resumes with the progress, options and schedule that an earlier release stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sources and sinks upgrade the positions that an earlier release stored, and lose or repeat nothing."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """Joins, subqueries and sums of decimals resume from the state that an earlier release stored."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

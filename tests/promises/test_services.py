@@ -1,7 +1,5 @@
 """A service that 0.4.0 has run continues with right results, or gets them with the steps of the changelog."""
 
-from __future__ import annotations
-
 import csv
 import json
 import time

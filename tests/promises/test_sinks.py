@@ -1,7 +1,5 @@
 """Sinks continue the targets that an earlier release wrote, and never replace its files."""
 
-from __future__ import annotations
-
 import csv
 import json
 from pathlib import Path

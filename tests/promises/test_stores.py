@@ -1,7 +1,5 @@
 """Stores in the forms of earlier releases are read as they are, and are upgraded in one step at the first start."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from decimal import Decimal

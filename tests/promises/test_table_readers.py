@@ -3,8 +3,9 @@
 import pytest
 
 from streamlog.client.services.cluster_clients import admin_of
+from streamlog.storage.format_file import overwrite_format
 from tests.promises.archives import archives, extract, open_after
-from tests.promises.table_readers import declare
+from tests.promises.table_readers import declare, start_table_readers
 
 
 @pytest.mark.parametrize("name", ["behind", "current", "queue"])
@@ -24,3 +25,11 @@ def test_hold_starts_at_the_next_commit(archive, name, tmp_path, monkeypatch):
             records = []
             reader.run(records.append, stop_at_end=True)
             assert [record.value for record in records if record.key == "tea"] == expected
+
+
+def test_upgrade_from_format_5_keeps_the_holds(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    start_table_readers()
+    overwrite_format("data", "0.5.0", 5)
+    with open_after(1, sync="off") as cluster:
+        assert [hold.keeps_versions for hold in admin_of(cluster).holds(["prices"])["prices"]] == [True] * 3

@@ -1,7 +1,5 @@
 """Totals that an earlier release stored under UUIDs continue under the same keys, in the same partitions."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

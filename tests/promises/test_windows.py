@@ -1,7 +1,5 @@
 """Windows that an earlier release has evicted stay closed until a rebuild, and the others are kept from now on."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import ConfigError

@@ -4,8 +4,6 @@ A UUID can be encoded as plain text or as a JSON string. A release that chose th
 second total for each customer.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from uuid import UUID
 

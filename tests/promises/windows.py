@@ -1,7 +1,5 @@
 """An application and a query whose windows 6771d1de has evicted after a day, and one that has evicted none."""
 
-from __future__ import annotations
-
 from streamlog import Cluster, Streams, tumbling
 from tests.promises.archives import HOUR_MS, START_MS, open_after
 

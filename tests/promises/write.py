@@ -7,8 +7,6 @@ The script uses the first `streamlog` on the import path. To add an archive to a
 into a checkout of that release and run the script there.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable
@@ -21,6 +19,7 @@ from tests.promises.applications import write_applications
 from tests.promises.archives import write_archive
 from tests.promises.behavior.programs import PROGRAMS, run_round
 from tests.promises.connectors import start_connectors
+from tests.promises.deletions import start_deletions
 from tests.promises.descriptions import start_descriptions
 from tests.promises.directories import write_directories
 from tests.promises.events import start_events
@@ -38,12 +37,14 @@ from tests.promises.services import start_services
 from tests.promises.sinks import start_sinks
 from tests.promises.stores import WITHOUT_DISTINCT, start_stores
 from tests.promises.table_readers import start_table_readers
+from tests.promises.typed_values import start_typed_values
 from tests.promises.uuid_keys import start_uuid_keys
 from tests.promises.windows import start_windows
 
 LINE_CHARACTERS_MAX = 118
 WITHOUT_NESTED_QUERIES = ("a4b9e957",)
 EARLIER_RULES = (
+    "deletions",
     "descriptions",
     "exports",
     "query-rules",
@@ -51,9 +52,10 @@ EARLIER_RULES = (
     "services",
     "sinks",
     "table-readers",
+    "typed-values",
     "windows",
 )
-"""The archives whose programs rely on the rules before 0.5.0. They are only written by name."""
+"""The archives whose programs rely on the rules of earlier releases. They are only written by name."""
 
 
 def readable(value: Any, indent: str = "") -> str:
@@ -78,6 +80,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
     """Map the name of each archive to the function that writes its contents."""
     return {
         "connectors": start_connectors,
+        "deletions": start_deletions,
         "descriptions": start_descriptions,
         "events": start_events,
         "exports": start_exports,
@@ -96,6 +99,7 @@ def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
         "sinks": start_sinks,
         "stores": partial(start_stores, release not in WITHOUT_DISTINCT),
         "table-readers": start_table_readers,
+        "typed-values": start_typed_values,
         "uuid-keys": start_uuid_keys,
         "windows": start_windows,
     }

@@ -1,7 +1,5 @@
 """Tests for the system clock and the manual clock."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -18,6 +18,14 @@ def use(cluster):
             producer.send("t", b"%d" % number, partition=number % 2).result()
 
     gevent.joinall([gevent.spawn(send, number) for number in range(20)], raise_error=True)
+    counts = cluster.declare_topic("counts", key=str, value=int, table=True, partitions=2)
+
+    def count():
+        for _ in range(10):
+            counts.update("key", lambda total: total + 1, default=0)
+
+    gevent.joinall([gevent.spawn(count) for _ in range(20)], raise_error=True)
+    assert counts.get("key") == 200
     with cluster.consumer_group("g", ["t"]).consumer(stop_at_end=True) as consumer:
         assert sorted(int(record.value) for record in consumer) == list(range(20))
 """

@@ -1,7 +1,5 @@
 """Tests for waiters, services and tasks, through which streamlog manages all of its threads."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import io

@@ -43,9 +43,8 @@ def test_times_of_a_dataclass_are_times_in_sql_and_arrow(cluster, has_old_versio
     unmarked = serde.json_schema(json_schema_of(Event, marks_types=False))
     write(cluster, unmarked if has_old_version else serde.json_schema(Event), first)
     write(cluster, serde.json_schema(Event), second)
-    naive = second.at.replace(tzinfo=None)
-    assert rows(cluster, "SELECT MAX(at), MAX(clock) FROM t") == [(naive, time(1))]
-    assert rows(cluster, "SELECT earlier FROM t") == [([AT.replace(tzinfo=None)],), ([],)]
+    assert rows(cluster, "SELECT MAX(at), MAX(clock) FROM t") == [(second.at, time(1))]
+    assert rows(cluster, "SELECT earlier FROM t") == [([AT],), ([],)]
     table = cluster.topic("t").to_arrow().select(["at", "clock", "earlier"])
     assert table.to_pylist() == [vars(first), vars(second)]
 

@@ -41,7 +41,7 @@ def test_dict_that_fits_two_branches_is_rejected_until_one_is_chosen(cluster, ch
     for _ in range(2):
         with pytest.raises(SerializationError, match=r"fits both shop\.Credit and shop\.Debit") as caught:
             write(cluster, ENTRY, {"id": 1, "change": {"cents": 5}})
-        assert is_mistake(caught.value)
+        assert not is_mistake(caught.value)
     write(cluster, ENTRY, {"id": 1, "change": chosen})
     assert [entry["change"].name for entry in values_in(cluster, "in")] == ["shop.Debit"]
 

@@ -21,7 +21,7 @@ def test_stored_credential_replaces_the_given_password(cluster):
     admin = pytest.importorskip("confluent_kafka.admin")
     server, listener = (
         cluster.schemas.listen(port=0, users={"a": "old"}),
-        cluster.listen(port=0, users={"a": "old"}),
+        cluster.listen(port=0, users={"a": "old"}, super_users=["a"]),
     )
     login = {"sasl.mechanism": "PLAIN", "sasl.username": "a", "sasl.password": "old"}
     client = admin.AdminClient(

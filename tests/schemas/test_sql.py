@@ -39,8 +39,7 @@ def test_old_records_are_read_as_the_latest_version(cluster):
     send(cluster, "orders", old, {"total": Decimal("0.105"), "placed": placed, "n": BIG, "gone": 1})
     send(cluster, "orders", new, {"total": Decimal("0.20"), "placed": placed, "id": 2, "city": "Turku"})
     assert list(cluster.sql("SELECT * FROM orders").columns) == ["total", "placed", "id", "city"]
-    naive = datetime(2026, 1, 5, 10)
-    expected = [(Decimal("0.105"), naive, BIG, "Oulu"), (Decimal("0.2"), naive, 2, "Turku")]
+    expected = [(Decimal("0.105"), placed, BIG, "Oulu"), (Decimal("0.2"), placed, 2, "Turku")]
     assert rows(cluster, "SELECT * FROM orders") == expected
     cluster.sql("CREATE STREAM copied WITH (value_format='AVRO') AS SELECT * FROM orders")
     assert rows(cluster, "SELECT * FROM copied") == expected
@@ -60,7 +59,7 @@ def test_protobuf_fields_are_matched_by_number(cluster):
     assert rows(cluster, "SELECT * FROM a") == [(7, ""), (2**63, "")]
     send(cluster, "sales", serde.protobuf(Sale), Sale(id=BIG, total={}, sold={"seconds": 60}), Sale())
     assert rows(cluster, "SELECT id, total->cents, sold FROM sales") == [
-        *((BIG, 0, datetime(1970, 1, 1, 0, 1)), (0, None, None))
+        *((BIG, 0, datetime(1970, 1, 1, 0, 1, tzinfo=UTC)), (0, None, None))
     ]
 
 
@@ -71,7 +70,7 @@ def test_every_type_and_null_round_trip(cluster, format):
         't3 TIMESTAMP, r STRUCT<"from" INT, "order" ARRAY<STRING>, m MAP<STRING, DOUBLE>>) '
         f"WITH (value_format='{format}')"
     )
-    moments = date(1969, 1, 2), time(3, 4, 5, 6), datetime(2026, 1, 2, 3, 4, 5, 6)
+    moments = date(1969, 1, 2), time(3, 4, 5, 6), datetime(2026, 1, 2, 3, 4, 5, 6, UTC)
     nested = {"from": 1, "order": ["x"], "m": {"k": 0.5}}
     row = (False, 0, BIG, 0.1, Decimal("12345678901234567890123.45"), "é", b"\0\xff", *moments, nested)
     for values in (row, [None] * len(row)):
@@ -81,8 +80,9 @@ def test_every_type_and_null_round_trip(cluster, format):
     cluster.sql("DROP STREAM b")
     cluster.sql(f"CREATE STREAM c WITH (kafka_topic='b', format='{format}')")
     cluster.sql("CREATE STREAM d AS SELECT * FROM b")
-    for name in "bcd":
-        assert rows(cluster, f"SELECT * FROM {name}") == [row, (None,) * len(row)]
+    in_ksqldb_dialect = (*row[:-2], row[-2].replace(tzinfo=None), nested)
+    for name, expected in ("b", row), ("c", in_ksqldb_dialect), ("d", row):
+        assert rows(cluster, f"SELECT * FROM {name}") == [expected, (None,) * len(row)], name
 
 
 @pytest.mark.parametrize("format", FORMATS)
@@ -128,9 +128,10 @@ def test_replaced_query_keeps_protobuf_numbers(cluster):
 def test_other_values_are_read_as_json_or_reported(cluster):
     send(cluster, "orders", serde.avro(Order), Order(1))
     send(cluster, "orders", None, b'{"id": 2}', b"\0\0\0\0\1\2", b"\0\0\0\0\x63\2", b"text", None)
-    result = cluster.sql("SELECT id FROM orders")
-    assert [row[0] for row in result] == [1, 2, None, None, None, None]
-    assert sorted(warning.offset for warning in result.warnings) == [2, 3, 4]
+    assert rows(cluster, "SELECT id FROM orders WHERE rowoffset < 2") == [(1,), (2,)]
+    for offset in 2, 3, 4:
+        with pytest.raises(errors.SqlError, match=f"at offset {offset} of orders.*cannot be decoded"):
+            cluster.sql(f"SELECT id FROM orders WHERE rowoffset = {offset}")
     with pytest.raises(errors.DeserializationError, match="record 2 of orders-0"):
         cluster.topic("orders").to_arrow()
 

@@ -1,7 +1,5 @@
 """`pytest tests/scripts --rewrite` replaces the scripts' expected output with the actual output."""
 
-from __future__ import annotations
-
 import pytest
 
 

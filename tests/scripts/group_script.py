@@ -20,8 +20,6 @@ Every decision is also checked against the invariants of `streamlog.core.machine
 `apply` is idempotent, the log agrees with the machine's state, and no request gets two responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec

@@ -24,8 +24,6 @@ The trace shows changes at each replica (log end, high watermark, epochs, log st
 (roles, ISR, truncations), each fetch with its response, and the responses to producers (p1, p2, ...).
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple

@@ -16,8 +16,6 @@ Update the expected output with `pytest tests/scripts --rewrite`, and commit the
 it.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from pathlib import Path

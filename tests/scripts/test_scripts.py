@@ -1,7 +1,5 @@
 """Every script in the subfolders of this folder produces exactly its expected trace."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -15,8 +15,6 @@ Producers are identified by name, and they all use the same transactional id.
 The trace shows the response to each command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 from unittest.mock import patch

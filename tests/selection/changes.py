@@ -5,8 +5,6 @@ imports or coverage, such as pytest-testmon, therefore selects either most of th
 ranks the files by their distance from the change instead. The nearest always run, and the others fill a time budget.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The recorded duration of each test file, and the division of the suite into shards of equal duration."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from statistics import mean

@@ -3,8 +3,6 @@
 Files are chosen before collection, because importing all of them takes longer than many selections run.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections import defaultdict

@@ -3,8 +3,6 @@
 Only expensive cases are recorded. A new or renamed case therefore runs for every commit until it has been measured.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from math import ceil

@@ -6,8 +6,6 @@
 A mutation is a list of (owner, attribute, replacement). Only an InvariantViolatedError counts as detection.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Deliberate bugs in share groups and scheduled jobs, for `tests.sim.mutations`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.client.scheduling import mover, transfer

@@ -1,7 +1,5 @@
 """Simulation runs shared by several tests. Each seed runs only once per process."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from streamlog.testing.fuzz.workload import Outcome, Workload

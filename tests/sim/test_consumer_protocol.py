@@ -1,7 +1,5 @@
 """The consumer protocol (KIP-848) on simulated clusters with failing brokers."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Counters and transfers in event stores, with failing brokers, and with guests whose links are cut and owners killed."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter
@@ -9,8 +7,8 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from streamlog.broker.partitions import event_stores, producing
-from streamlog.broker.requests.conditional_batches import conditions_of
+from streamlog.broker.partitions import committing
+from streamlog.broker.partitions.event_stores import append_rejection
 from streamlog.client.services.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError, VersionConflictError
@@ -60,14 +58,18 @@ def test_counters_survive_broker_failures_with_many_seeds(seed):
 
 @pytest.mark.storm
 def test_append_without_a_version_check_is_detected(monkeypatch):
-    monkeypatch.setattr(producing, "append_rejection", lambda *_: None)
+    monkeypatch.setattr(committing, "append_rejection", lambda *_: None)
     with pytest.raises(InvariantViolatedError, match="has the counts"):
         run_counters_only(1)
 
 
 @pytest.mark.storm
 def test_transfer_that_checks_only_its_first_key_is_detected(monkeypatch):
-    monkeypatch.setattr(event_stores, "conditions_of", lambda batch: conditions_of(batch)[:1])
+    monkeypatch.setattr(
+        committing,
+        "append_rejection",
+        lambda turn, draft, versions: append_rejection(turn, draft, versions[:1]),
+    )
     with pytest.raises(InvariantViolatedError, match="overdrawn"):
         run_counters_only(1)
 

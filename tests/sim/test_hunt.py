@@ -3,8 +3,6 @@
 A failing seed prints the command that reproduces it. `make sim` runs 100 seeds and `make long` runs 2,000.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import multiprocessing

@@ -1,7 +1,5 @@
 """A share group with failing and scheduled jobs, on three simulated brokers with faults."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Checkers detect deliberate bugs: four by default, and all of them in `make long` and `make mutations`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Each "process" is an opening of the directory with one actor. Killing it closes 
 so they neither leave their groups nor end their transactions.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter, defaultdict
@@ -18,8 +16,8 @@ from streamlog.errors import StreamlogError
 from streamlog.testing import Simulation
 from tests.support.sharing import open_guest
 
-ROLES = ("single", "unsafe", "transactions", "copier", "copier", "member", "member")
-WRITERS = ROLES[:3]
+ROLES = ("commits", "single", "unsafe", "transactions", "copier", "copier", "member", "member")
+WRITERS = ROLES[:4]
 FAULTS = 12
 TOGETHER = 3
 WAIT_MS_MAX = 2_000
@@ -38,7 +36,7 @@ class Process:
 
     def run(self):
         try:
-            {"copier": self.copy, "member": self.consume}.get(self.role, self.write)()
+            {"copier": self.copy, "member": self.consume, "commits": self.commit}.get(self.role, self.write)()
         except StreamlogError:
             if not self.is_killed:
                 raise
@@ -75,6 +73,26 @@ class Process:
                 self.world.acknowledged[value] = future.result().offset
             self.world.longest_ms = max(self.world.longest_ms, simulation.now_ms - begun_ms)
             simulation.sleep(0.03)
+
+    def commit(self):
+        """Write without a producer. With one broker, every other number comes from a row that `transact` counts in."""
+        log = self.cluster.topic("log")
+        counts = self.cluster.declare_topic("counts", value=int, table=True, partitions=2)
+
+        def add(transaction):
+            count = transaction.get(counts, self.name, 0)
+            transaction.write(counts, count + 1, key=self.name)
+            transaction.write(log, b"%b %d" % (self.name, 2 * count + 1), key=self.name)
+
+        for number in itertools.count():
+            if self.is_ending:
+                return
+            value = b"%b %d" % (self.name, number)
+            if number % 2 and self.world.brokers == 1:
+                self.cluster.transact(add)
+            else:
+                self.world.acknowledged[value] = log.write(value, key=self.name).offset
+            self.world.simulation.sleep(0.03)
 
     def member(self, **options):
         strategy = ["cooperative-sticky" if self.world.simulation.seed % 2 else "range"]

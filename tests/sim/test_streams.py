@@ -1,7 +1,5 @@
 """A streams application gives the same results with and without broker crashes, pauses and network faults."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from types import SimpleNamespace

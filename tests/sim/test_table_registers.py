@@ -1,7 +1,5 @@
 """`get`, `write` and `update` are linearizable while links are cut, owners are killed and leaders change."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Deliberate bugs in transactions and groups, which `mutations` runs along with the replication bugs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Shared helpers for the replication spec tests: a simulated cluster and hand-built client requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

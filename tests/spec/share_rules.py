@@ -3,8 +3,6 @@
 A scenario with a `Member` sends raw requests, and so tests the broker. The others use the Python API.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from collections import Counter

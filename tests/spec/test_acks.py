@@ -1,7 +1,5 @@
 """Kafka's rules for `acks` and `min.insync.replicas`, on a simulated cluster led by broker 0."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.broker.requests import api

@@ -1,7 +1,5 @@
 """Kafka's log compaction rules, tested with both batch layouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.format.batch import ControlType

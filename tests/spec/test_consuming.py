@@ -3,8 +3,6 @@
 Groups and offset resets are tested in test_group_members.py and test_offset_reset.py.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from pathlib import Path

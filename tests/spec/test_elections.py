@@ -3,8 +3,6 @@
 The rules for eligible leader replicas (KIP-966) are in `test_eligible_leader_replicas.py`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.config.cluster_config import ClusterConfig, TopicConfig

@@ -1,7 +1,5 @@
 """Kafka's rules for eligible leader replicas (KIP-966), as histories of one partition."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.cluster.broker_states import (

@@ -1,7 +1,5 @@
 """Kafka's consumer group rules as clients see them, and streamlog's additional consumer guarantees."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's broker-side consumer group rules, with one test per rule."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 import pytest

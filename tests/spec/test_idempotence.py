@@ -1,7 +1,5 @@
 """Kafka's rules for idempotent producers, which write no duplicates and preserve order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Kafka's rules for the ISR and the high watermark, with six worked examples."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Kafka's ISR rules that need a whole cluster to test. test_isr.py tests the rules in isolation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Leader epochs (KIP-101, KIP-279 and KIP-320) on simulated clusters. Broker 0 is the first leader."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Check each metric in docs/metrics.md against known traffic."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time
@@ -213,7 +211,9 @@ def test_waiting_joins_are_counted_in_the_rebalance_purgatory(cluster: streamlog
 def test_partition_gauges_cover_loaded_and_unloaded_partitions(tmp_path: Path) -> None:
     with streamlog.open(tmp_path / "c") as cluster:
         topic = cluster.create_topic("orders", partitions=3)
-        with cluster.producer() as producer:
+        with cluster.producer(
+            linger_ms=60_000
+        ) as producer:  # one batch, whose size a deletion cannot change later
             producer.send_many("orders", [streamlog.Record(value=b"x" * 50, partition=1)] * 20)
         topic[1].delete_records(5)
         size = topic[1].size_bytes

@@ -1,7 +1,5 @@
 """Kafka's rules for looking up offsets by timestamp, at the level of the log."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Kafka's rules for `auto_offset_reset`. test_offset_lookup.py covers lookups in the log itself."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Producer guarantees and Kafka's producer options, as far as a single broker can show them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

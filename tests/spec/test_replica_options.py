@@ -1,7 +1,5 @@
 """The effect of each `replica.*` option."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """Replication and controller metrics before, during and after faults. Simulation makes them exact."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -128,7 +126,33 @@ def test_replication_bytes_in_equal_replication_bytes_out(cluster: Cluster, simu
         metrics[name]["Count"] for name in metrics if name.startswith(FETCHER + "RequestsPerSec")
     )
     assert metrics.value(REQUESTS + "TotalTimeMs", request="FetchFollower") == fetches
-    assert metrics.value(FETCHERS + "MinFetchRate") > 0
+    simulation.sleep(5)  # the first tick of the rates
+    assert cluster.metrics().value(FETCHERS + "MinFetchRate") > 0
+
+
+def test_totals_omit_the_topics_that_kafka_does_not_have(simulation: Simulation) -> None:
+    with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation) as cluster:
+        cluster.declare_topic("orders", value=str, partitions=3, replication_factor=3).write("tea")
+        cluster.brokers[2].crash()
+        simulation.sleep(1)
+        metrics = cluster.metrics()
+    assert metrics.value(CONTROLLER + "GlobalTopicCount") == 1
+    assert metrics.value(REPLICAS + "UnderReplicatedPartitions") == 3
+    assert metrics.value(REPLICAS + "IsrShrinksPerSec") <= 3
+    assert metrics.value(TOPICS + "MessagesInPerSec") == 1
+
+
+def test_fetch_min_bytes_delays_acks_all(simulation: Simulation) -> None:
+    options = {"replica_fetch_min_bytes": 10_000, "replica_fetch_wait_max_ms": 1_000}
+    with streamlog.open(":memory:", brokers=3, sync="off", runtime=simulation, **options) as cluster:
+        orders = cluster.declare_topic("orders", value=str, partitions=2, replication_factor=3)
+        waits_ms = []
+        for value in "first", "small", "large" * 3_000:
+            simulation.sleep(5)
+            begun_ms = simulation.now_ms
+            orders.write(value, partition=0)
+            waits_ms.append(simulation.now_ms - begun_ms)
+    assert waits_ms[1] >= 1_000 > waits_ms[2]
 
 
 def test_isolated_follower_lags_and_produce_requests_wait_in_the_purgatory(

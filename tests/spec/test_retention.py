@@ -1,7 +1,5 @@
 """Kafka's retention rules, applied to batches instead of segments."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules of share groups on an embedded cluster. `tests/integration/kafka` runs them on Apache Kafka."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import pytest

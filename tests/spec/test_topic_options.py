@@ -1,7 +1,5 @@
 """Topic options that the broker enforces: `compression.type` and deletion (KIP-390, KIP-322)."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -3,8 +3,6 @@
 test_transactions.py covers the perspective of a partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Group, lag, error and transaction metrics under known traffic. Simulation makes them exact."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 The tests send hand-built batches and markers in place of a client and a coordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,8 +10,10 @@ from typing import Any
 import pytest
 
 import streamlog
+from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions import producing
 from streamlog.broker.requests import api
+from streamlog.cluster.coordinator_client import ensure_topic
 from streamlog.errors import (
     InvalidProducerEpochError,
     InvalidTxnStateError,
@@ -67,6 +67,8 @@ class Client:
         )
 
     def produce(self, one: Batch) -> api.Produced:
+        if one.is_transactional:  # Other processes look for transactions only once this topic exists.
+            ensure_topic(brokers_of(self.cluster), api.TransactionRequest)
         (produced,) = self.broker.call(api.Produce([("t", 0, one)]))
         return produced  # type: ignore[no-any-return]
 

@@ -1,7 +1,5 @@
 """One test for each law of turns and each rule of the read protocol in docs/internals/turns.md."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

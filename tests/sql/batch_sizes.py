@@ -1,7 +1,5 @@
 """Set the size of the batches that persistent queries process."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from streamlog.sql.persistent.planner import Planner

@@ -3,8 +3,6 @@
 Weather and flights are real (see `data/README.md`). Prices and log lines are generated.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import random

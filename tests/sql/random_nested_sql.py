@@ -4,8 +4,6 @@ Every relation has the columns `a BIGINT, b VARCHAR, v BIGINT, t TIMESTAMP`, so 
 other. Rankings order by all columns, so rows that tie are equal and the result is unique.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

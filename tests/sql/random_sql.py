@@ -4,8 +4,6 @@ A template is the same in both dialects unless it has a second form after ` => `
 a difference that the manual lists, or expresses a streaming construct (a window or WITHIN) in standard SQL.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from datetime import date, datetime

@@ -1,7 +1,5 @@
 """A stream with NULL, NaN and infinity, and two tables whose keys overlap."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sql.typed_records import memory_cluster, rows

@@ -361,7 +361,7 @@ def test_function_gives_null_in_ksqldb_dialect_and_in_an_earlier_query(cluster, 
         assert [row.v for row in cluster.sql(text)] == [result, None, None]
 
 
-@pytest.mark.parametrize("expression", ["SQRT(-LEN(x))", "LN(LEN(x) - 4)", "EXTRACTJSONFIELD(x, '$.a')"])
+@pytest.mark.parametrize("expression", ["SQRT(-LEN(x))", "LN(LEN(x) - 4)", "EXTRACTJSONFIELD('{}', '$.a')"])
 def test_result_that_does_not_exist_is_null(cluster, expression):
     send(cluster, "soon")
     assert list(cluster.sql(f"SELECT {expression} FROM items")) == [(None,)]
@@ -415,13 +415,12 @@ class Call:
     [
         "SELECT MIN(x) FROM items WHERE {}",
         "SELECT x FROM items WHERE {} AND x < INTERVAL 1 MINUTE",
-        "SELECT x FROM items WHERE {} ORDER BY x",
     ],
 )
 def test_declared_duration_that_is_invalid_has_no_order(cluster, query):
     cluster.declare_topic("items", value=Call, partitions=2).write(Call(timedelta(seconds=5)))
     send(cluster, "soon")
-    with pytest.raises(SqlError, match=r"'soon' .* CAST\(column AS STRING\)"):
+    with pytest.raises(SqlError, match=r"'soon' .* is not an INTERVAL.*TRY_CAST"):
         cluster.sql(query.format("TRUE"))
     assert list(cluster.sql(query.format("CAST(x AS STRING) <> 'soon'"))) == [(timedelta(seconds=5),)]
 

@@ -1,7 +1,7 @@
 """SQL over the records of database sources: object keys and native column types."""
 
 import json
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -37,7 +37,12 @@ def rows(cluster, query, *parameters):
     [
         ("INT", 7, 8, 7),
         ("STRING", '"a"', "b", '"a"'),
-        ("TIMESTAMP", "2026-01-02T03:04:05Z", "2026-01-03T00:00:00Z", datetime(2026, 1, 2, 3, 4, 5)),
+        (
+            "TIMESTAMP",
+            "2026-01-02T03:04:05Z",
+            "2026-01-03T00:00:00Z",
+            datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC),
+        ),
         ("DECIMAL(5, 2)", 7.5, 8, Decimal("7.50")),
         ("BYTES", "AAE=", "AAI=", b"\0\1"),
     ],
@@ -120,7 +125,12 @@ def test_undeclared_topic_has_the_types_of_the_table(cluster):
     value = b'{"price":12345678901234567890.1,"at":"2026-01-02T03:04:05Z","day":"2026-01-02","logo":"AAE=","ok":1}'
     send(cluster, "t", ({"id": 1}, value), headers=native_headers(types))
     expected = [
-        (Decimal("12345678901234567890.10"), datetime(2026, 1, 2, 3, 4, 5), date(2026, 1, 2), b"\0\1")
+        (
+            Decimal("12345678901234567890.10"),
+            datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC),
+            date(2026, 1, 2),
+            b"\0\1",
+        )
     ]
     cluster.sql("CREATE STREAM s AS SELECT price, at, day, logo FROM t")
     for name in "ts":

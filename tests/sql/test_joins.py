@@ -1,7 +1,5 @@
 """The columns of joins with USING, and join keys of several types."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

@@ -59,6 +59,7 @@ TYPED = {
 AS_TEXT = {
     "tuple": (tuple[str, Decimal], ("1.0", PADDED), ("1.0", PRICE), ("1", PRICE)),
     "time in a tuple": (tuple[str, datetime], ("a", ZONED), ("a", NOON), ("a", NOON.replace(tzinfo=None))),
+    "float and decimal": (tuple[float, Decimal], (1, PADDED), (1.0, PRICE), (1.5, PRICE)),
     "named tuple": (FareTuple, FareTuple("a", PADDED), FareTuple("a", PRICE), FareTuple("a", OTHER)),
     "class in a tuple": (
         tuple[int, Fare],
@@ -152,6 +153,44 @@ def test_views_group_and_join_by_value(cluster, name):
         cluster.sql(f"CREATE {kind} view{number} AS {query}")
         for source in f"view{number}", f"({query}) q":
             assert rows(cluster, f"SELECT n FROM {source} ORDER BY n") == [(n,) for n in expected]
+
+
+@pytest.mark.parametrize("name", AS_TEXT)
+def test_tuples_are_joined_and_compared_by_value(cluster, name):
+    key_type, first, second, other = AS_TEXT[name]
+    declare(cluster, key_type).write(2, key=second, timestamp=NOW_MS)
+    declare(cluster, key_type, "taxes").write(7, key=first, timestamp=NOW_MS)
+    declare_trips(cluster, key_type, first, second, other)
+    views = [
+        ("STREAM", "SELECT t.n + 10 * x.value AS n FROM trips t JOIN taxes x ON t.fare = x.key", [70, 71]),
+        ("TABLE", "SELECT f.key, f.value * t.value AS n FROM fares f JOIN taxes t ON f.key = t.key", [14]),
+    ]
+    for number, (kind, query, expected) in enumerate(views):
+        cluster.sql(f"CREATE {kind} view{number} AS {query}")
+        for source in f"view{number}", f"({query}) q":
+            assert rows(cluster, f"SELECT n FROM {source} ORDER BY n") == [(n,) for n in expected]
+    [(key,)] = rows(cluster, "SELECT key FROM fares")
+    assert rows(cluster, "SELECT value FROM taxes WHERE key = ?", key) == [(7,)]
+
+
+@pytest.mark.parametrize("name", [*KEYS, "time", "decimal"])
+def test_application_has_one_row_for_all_spellings(cluster, name):
+    scalars = {"time": (datetime, ZONED, NOON, None), "decimal": (Decimal, PADDED, PRICE, None)}
+    key_type, first, second, _ = (KEYS | scalars)[name]
+    table = declare(cluster, key_type)
+    events = cluster.declare_topic("events", key=key_type, value=int, partitions=4)
+    for number, key in enumerate([first, second], 1):
+        table.write(number, key=key, timestamp=NOW_MS + number)
+        events.write(10 * number, key=key, timestamp=NOW_MS + 100)
+    for _ in range(2):  # A restart finds the same stores.
+        app = streamlog.Streams(cluster, "totals")
+        fares = app.table(table)
+        fares.group_by(lambda value: "all").aggregate("total", streamlog.sum_(lambda value: value))
+        priced = app.stream(events).join(fares, lambda event, fare: event + fare)
+        priced.group_by(lambda value: "all").aggregate("priced", streamlog.sum_(lambda value: value))
+        app.run(stop_at_end=True)
+        assert (app.store("total")["all"], app.store("priced")["all"]) == (2, 34)
+        assert app.store("fares")[first] == app.store("fares")[second] == 2
 
 
 @pytest.mark.parametrize("name", AS_TEXT)

@@ -1,7 +1,5 @@
 """Every Nexmark query runs as a persistent query, across a restart, and gives DuckDB's result."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pyarrow

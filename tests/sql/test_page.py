@@ -1,7 +1,5 @@
 """Check that docs/sql-functions.md lists every function, and that its rules hold in streamlog and DuckDB."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compare a hundred typical analytical queries with DuckDB over the same rows."""
 
-from __future__ import annotations
-
 from datetime import date
 from decimal import Decimal
 from pathlib import Path

@@ -5,8 +5,6 @@ paused, so each query restores its state between rounds. The last round ends eve
 future, which the queries filter out but which closes all windows.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

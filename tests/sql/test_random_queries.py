@@ -4,8 +4,6 @@
 stream with a table's row as of the record's time, so `places` is written before all other records.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -6,8 +6,6 @@ values in rows that are replaced later. The queries include self-joins and joins
 With classes, all three topics are declared. Their IDs are UUIDs, `tag` is an enum, `x` is a decimal and `t` has a zone.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter
@@ -160,8 +158,10 @@ def expected_rows(duck, query, records, rules, has_classes):
 def create_sources(cluster, is_ksqldb):
     format = ", value_format='JSON'" * is_ksqldb
     cluster.sql(f"""
-        CREATE TABLE {TABLE} (id STRING PRIMARY KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=3{format});
-        CREATE STREAM {STREAM} (id STRING KEY, tag STRING, n INT, x DOUBLE) WITH (partitions=2{format})
+        CREATE TABLE {TABLE} (id STRING PRIMARY KEY, tag STRING, n INT, x DOUBLE)
+            WITH (kafka_topic='{TABLE}', partitions=3{format});
+        CREATE STREAM {STREAM} (id STRING KEY, tag STRING, n INT, x DOUBLE)
+            WITH (kafka_topic='{STREAM}', partitions=2{format})
     """)
     cluster.create_topic(UNDECLARED, partitions=2)
 

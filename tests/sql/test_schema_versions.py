@@ -1,7 +1,5 @@
 """SQL over two partitions whose keys and values have several schema versions, or values that SQL cannot hold."""
 
-from __future__ import annotations
-
 import io
 import json
 

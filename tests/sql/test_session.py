@@ -1,7 +1,5 @@
 """Streams, tables and persistent queries: their contents, restarts and invalid statements."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -107,12 +105,15 @@ def test_bytes_round_trip_in_each_format(format):
             assert rows(cluster, f"SELECT data FROM {stream}") == [(b"\xff\x00abc",)]
 
 
-def test_malformed_line_is_a_row_of_nulls():
+def test_malformed_line_fails_a_pull_query():
     with streamlog.open(":memory:") as cluster:
         cluster.sql("CREATE STREAM s (a INT, b STRING) WITH (value_format='DELIMITED')")
         with cluster.producer() as producer:
             producer.send_many("s", [(None, b"1,x"), (None, b"2,y\n3,z"), (None, b'4,"y\nz"')])
-        assert rows(cluster, "SELECT * FROM s") == [(1, "x"), (4, "y\nz"), (None, None)]
+        with pytest.raises(SqlError, match="not one line of delimited text"):
+            cluster.sql("SELECT * FROM s")
+        cluster.sql("CREATE STREAM readable AS SELECT * FROM s")
+        assert rows(cluster, "SELECT * FROM readable") == [(1, "x"), (4, "y\nz")]
 
 
 def test_stream_can_consist_of_keys_only():

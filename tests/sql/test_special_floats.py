@@ -1,7 +1,5 @@
 """NaN and infinity in comparisons and keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sql.persistent.helpers import STANDARD

@@ -1,7 +1,5 @@
 """The types and evaluation of subqueries and WITH queries."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from streamlog.sql.functions.registry import FUNCTIONS

@@ -1,7 +1,5 @@
 """A value keeps its type, and a key its identity, in pull, simple and nested queries over two partitions."""
 
-from __future__ import annotations
-
 from datetime import date, datetime
 from decimal import Decimal
 from struct import pack
@@ -112,7 +110,7 @@ def test_a_declared_type_that_would_change_a_value_sets_it_aside(cluster, type, 
 
 
 def test_insert_that_rounds_warns_in_ksqldb_dialect(cluster):
-    cluster.sql("CREATE STREAM s (x DECIMAL(4, 2)) WITH (value_format='JSON', partitions=2)")
+    cluster.sql("CREATE STREAM s (x DECIMAL(4, 2)) WITH (kafka_topic='s', value_format='JSON', partitions=2)")
     assert "1 value changed in column x" in warnings(cluster, "INSERT INTO s VALUES (1.5), (1.005)")
 
 

@@ -1,7 +1,5 @@
 """Window functions, their frames, and the order in which aggregates see rows."""
 
-from __future__ import annotations
-
 from datetime import date
 from decimal import Decimal
 

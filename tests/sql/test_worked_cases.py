@@ -1,7 +1,5 @@
 """Run the cases of `worked_cases.txt` record by record, in one batch, and with a restart after each record."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Helpers for tests that write raw records and compare pull queries with persistent ones."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from uuid import UUID

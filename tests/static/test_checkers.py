@@ -1,7 +1,5 @@
 """mypy and pyright accept the samples, the tutorial and the examples, and report each mistake."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The generated declarations agree with the code, and cost nothing at run time."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 overloads of each method that is decorated with `typed_as`.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import re
@@ -35,8 +33,6 @@ Serdes are not listed here, because they determine the type of a client; see `st
 """
 
 # fmt: off
-
-from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Literal, TypedDict
@@ -173,9 +169,7 @@ SIGNATURES_HEAD = f"""# {GENERATED}
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from re import Pattern
-from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
-
-from typing_extensions import TypeForm
+from typing import Any, Literal, Protocol, TypeAlias, TypeForm, TypeVar, Unpack, overload
 
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler

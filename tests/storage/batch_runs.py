@@ -1,7 +1,5 @@
 """Runs of batches in each layout that the storage treats differently."""
 
-from __future__ import annotations
-
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import (
     Batch,

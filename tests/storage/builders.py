@@ -1,7 +1,5 @@
 """Shared helpers for storage tests: batches in both layouts, and a log that maintains its checkpoint."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The index of aborted transactions: lookup by offset range and deletion by marker offset."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from pathlib import Path

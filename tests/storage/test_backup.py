@@ -1,7 +1,5 @@
 """`streamlog.storage.backup`: a backup is either complete or absent. test_env.py also tests its contents."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`streamlog.storage.cleaned_transactions`, tested with a table of batch sequences and expected results."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.format.batch import Batch, ControlType

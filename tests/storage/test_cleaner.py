@@ -3,8 +3,6 @@
 The retention and compaction rules are tested in tests/spec/test_{retention,compaction}.py.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

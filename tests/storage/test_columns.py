@@ -1,7 +1,5 @@
 """Columns read directly from stored bytes must match the stored records."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`streamlog.storage.directory`: the FORMAT and LOCK files, and in-memory directories."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat
@@ -71,11 +69,11 @@ class Holder:
 def test_a_new_directory_gets_a_format_and_a_lock(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "data"
     opened = ClusterDirectory.open(path, written_by="1.2.3")
-    assert (path / "FORMAT").read_text() == "streamlog-store 5\nwritten-by 1.2.3\n"
+    assert (path / "FORMAT").read_text() == "streamlog-store 6\nwritten-by 1.2.3\n"
     assert sorted(os.listdir(path)) == ["FORMAT", "LOCK"]
     assert stat.S_IMODE(path.stat().st_mode) == 0o700
     assert {stat.S_IMODE(file.stat().st_mode) for file in path.iterdir()} == {0o600}
-    assert (opened.format.number, opened.format.written_by, opened.read_only) == (5, "1.2.3", False)
+    assert (opened.format.number, opened.format.written_by, opened.read_only) == (6, "1.2.3", False)
     opened.close()
     opened.close()
     again = ClusterDirectory.open(path, written_by="9.9.9")
@@ -156,13 +154,13 @@ def test_interrupted_creation_is_completed(tmp_path: Path) -> None:
 
 
 def test_newer_format_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
-    (tmp_path / "FORMAT").write_text("streamlog-store 6\nwritten-by 7.0\n")
+    (tmp_path / "FORMAT").write_text("streamlog-store 7\nwritten-by 7.0\n")
     for read_only in (False, True):
         with pytest.raises(
-            UnsupportedFormatError, match=r"format 6, written by streamlog 7\.0.*upgrade streamlog"
+            UnsupportedFormatError, match=r"format 7, written by streamlog 7\.0.*upgrade streamlog"
         ) as caught:
             ClusterDirectory.open(tmp_path, read_only=read_only)
-        assert caught.value.format == 6
+        assert caught.value.format == 7
     assert os.listdir(tmp_path) == ["FORMAT"]
 
 

@@ -1,7 +1,5 @@
 """`streamlog.storage.env`: transactions, closing, forking and LMDB pitfalls."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import gc
@@ -707,6 +705,7 @@ def test_all_operations_raise_after_close(tmp_path: Path) -> None:
 )
 def test_call_that_is_overtaken_by_close_raises_closed_error(tmp_path, monkeypatch, method):
     environment = environment_in(tmp_path)
+    environment._commit_ids = None  # as on Windows, where LMDB is asked for the latest commit
     live_engine = type(environment)._live_engine
 
     def close_after_the_check(self):
@@ -951,3 +950,17 @@ def test_wrong_page_count_of_a_large_value_is_corruption(tmp_path, claimed_pages
     data[start - 4 : start] = claimed_pages.to_bytes(4, sys.byteorder)
     (tmp_path / "data.mdb").write_bytes(data)
     assert any(f"mp_pages {claimed_pages}" in problem for problem in verify_file(tmp_path))
+
+
+def test_is_at_follows_commits_and_ends_with_the_store(tmp_path):
+    environment = Environment.open(tmp_path / "store", sync="off")
+    for number in range(3):  # LMDB alternates between two meta pages
+        before = environment.last_transaction_id()
+        assert environment.is_at(before)
+        transaction = environment.write()
+        transaction.put(b"key", b"%d" % number)
+        transaction.commit()
+        assert not environment.is_at(before)
+        assert environment.is_at(transaction.id)
+    environment.close()
+    assert not environment.is_at(transaction.id)

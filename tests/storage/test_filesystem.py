@@ -1,7 +1,5 @@
 """File system checks and directory syncing in `streamlog.storage.filesystem`."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

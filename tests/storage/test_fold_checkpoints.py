@@ -1,7 +1,5 @@
 """Fold checkpoints stored in pieces: which one is effective at each step, and removal of stale pieces."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

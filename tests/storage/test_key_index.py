@@ -1,7 +1,5 @@
 """The index of `index=true` in the storage layer: it finds what a scan finds, and has no other entries."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

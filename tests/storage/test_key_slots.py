@@ -1,7 +1,5 @@
 """`streamlog.storage.key_slots`. Slots are stored, so the expected values here must never change."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

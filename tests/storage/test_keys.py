@@ -1,7 +1,5 @@
 """`streamlog.storage.keys`, and checks that docs/internals/storage-format.md matches the code."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from struct import calcsize
@@ -46,6 +44,7 @@ def table(name: str) -> list[list[str]]:
         ("BATCH_VALUE_LAYOUT", keys.BATCH_VALUE_LAYOUT),
         ("LOG_CHECKPOINT_LAYOUT", keys.LOG_CHECKPOINT_LAYOUT),
         ("CLEANER_CHECKPOINT_LAYOUT", keys.CLEANER_CHECKPOINT_LAYOUT),
+        ("REMOVED_TOMBSTONES_LAYOUT", keys.REMOVED_TOMBSTONES_LAYOUT),
         ("FOLD_HEAD_LAYOUT", keys.FOLD_HEAD_LAYOUT),
         ("ABORTED_TRANSACTION_LAYOUT", keys.ABORTED_TRANSACTION_LAYOUT),
         ("INDEX_KEY_LAYOUT", keys.INDEX_KEY_LAYOUT),

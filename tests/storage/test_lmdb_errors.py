@@ -1,7 +1,5 @@
 """`streamlog.storage.lmdb_errors`, tested with one table row per LMDB error."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`streamlog.storage.log`: appending, reading, truncating and lookups, in both batch layouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import CorruptRecordError, CorruptStoreError

@@ -4,8 +4,6 @@ They must agree after any sequence of appends, truncations, compactions, lookups
 batch layout. The two adjacent logs must stay unchanged.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A ":memory:" cluster syncs nothing, even if its directory is on a real disk."""
 
-from __future__ import annotations
-
 import lmdb
 import pytest
 

@@ -1,7 +1,5 @@
 """`streamlog.storage.ownership`: finding the owner of a directory without taking its lock."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

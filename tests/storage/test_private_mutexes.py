@@ -1,7 +1,5 @@
 """On macOS, no process waits for a lock of LMDB that another one holds. Elsewhere the processes imitate macOS."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

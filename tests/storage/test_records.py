@@ -1,7 +1,5 @@
 """Records read directly from stored bytes must match those of parsed batches, and corruption stays local."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path

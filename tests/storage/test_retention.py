@@ -1,7 +1,5 @@
 """`streamlog.storage.retention` with corrupt batches. tests/spec/test_retention.py tests the rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.storage import retention

@@ -1,7 +1,5 @@
 """Environment statistics from `streamlog.storage.statistics`."""
 
-from __future__ import annotations
-
 import os
 
 from streamlog.storage.env import Environment

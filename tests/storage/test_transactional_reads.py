@@ -1,7 +1,5 @@
 """The C extension and the Python code must read the same records from interleaved transactions."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

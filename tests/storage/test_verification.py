@@ -1,7 +1,5 @@
 """`streamlog.storage.verification`: each kind of corruption is found and located, with no false reports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Fixtures for the streams tests."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

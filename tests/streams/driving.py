@@ -3,8 +3,6 @@
 The ways differ in batch size, in compaction, in restarts from changelogs or checkpoints, and in where state is kept.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import contextmanager, nullcontext
 from unittest import mock

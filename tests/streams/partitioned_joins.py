@@ -1,7 +1,5 @@
 """Each kind of join over the topics `orders` and `customers`, for tests with different partitioners."""
 
-from __future__ import annotations
-
 import json
 
 from streamlog import Streams, TopicPartition, col

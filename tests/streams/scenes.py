@@ -1,7 +1,5 @@
 """Write and read JSON topics, and collect the named warnings of a test."""
 
-from __future__ import annotations
-
 import json
 
 from streamlog import pitfalls

@@ -1,7 +1,5 @@
 """Tests for the arguments of `Streams`."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

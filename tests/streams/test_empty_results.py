@@ -1,7 +1,5 @@
 """Programs that would have no results, or wrong ones, get the right ones or a named warning."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import MutableMapping

@@ -1,7 +1,5 @@
 """If each input partition is in time order to within the grace period, the results equal the batch answer."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Whatever writes records for a program writes them as large as their topics allow, on every backend."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

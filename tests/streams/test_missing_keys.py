@@ -70,7 +70,10 @@ def test_table_in_which_no_record_has_a_key_is_refused(cluster, kind):
 
 @pytest.mark.parametrize("dialect", [False, True])
 def test_sql_table_with_a_record_without_a_key(cluster, dialect):
-    create = "CREATE TABLE rows (id STRING PRIMARY KEY, n INT)" + " WITH (value_format='JSON')" * dialect
+    create = (
+        "CREATE TABLE rows (id STRING PRIMARY KEY, n INT)"
+        + " WITH (kafka_topic='rows', value_format='JSON')" * dialect
+    )
     send(cluster, "rows", [(None, {"n": 7})]), send(cluster, "failed", [])
     if not dialect:
         with pytest.raises(SqlError, match="no record of rows has a key"):

@@ -1,7 +1,5 @@
 """Tests for the errors that report incorrect use of an application."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Stateful steps accept NumPy arrays, which have no truth value and compare element by element."""
 
-from __future__ import annotations
-
 import operator
 
 import numpy

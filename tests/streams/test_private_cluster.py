@@ -1,7 +1,5 @@
 """An application on `":memory:"` releases its cluster when nothing refers to it any longer."""
 
-from __future__ import annotations
-
 import gc
 
 import msgspec

@@ -1,7 +1,5 @@
 """pydantic models as the declared type of a stream."""
 
-from __future__ import annotations
-
 import pydantic
 import pytest
 

@@ -8,8 +8,6 @@ The second kind of program uses one stream in several branches, with functions t
 Both kinds also run on declared topics, whose values have a decimal, a UUID, an enum and a time with a zone.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import deepcopy
 from typing import TypedDict

@@ -1,7 +1,5 @@
 """Grouping the final results of windows whose input is already partitioned by key."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Streams, sum_, tumbling
@@ -18,5 +16,5 @@ def test_total_includes_partitions_without_a_later_record(partitions):
             driver.send("clicks", b"click", key=key, timestamp=10, run=False)
         driver.run()
         driver.restart()
-        driver.send("clicks", b"click", key="a", timestamp=5_000)
+        driver.send("clicks", b"click", key="a", timestamp=6_000)
         assert driver.read("totals") == [("all@0", 6)]

@@ -1,7 +1,5 @@
 """State is the same after a restart as before it, in both kinds of store and for every supported type."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The arguments of `Table.emit` are validated when the topology is built."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

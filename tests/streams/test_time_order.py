@@ -77,7 +77,7 @@ def test_times_that_are_all_ahead_of_their_timestamps_close_windows(cluster):
     send(
         cluster,
         "in",
-        [(key, {"due": START + day * DAY}, START - 9 * DAY) for day in range(3) for key in KEYS],
+        [(key, {"due": START + day * DAY + 10_000}, START - 9 * DAY) for day in range(3) for key in KEYS],
     )
     app = Streams(cluster, "deliveries")
     app.stream("in", value="json", timestamp=col.due).group_by_key().window(tumbling("1d")).count().emit(
@@ -105,7 +105,9 @@ def test_partition_that_was_idle_updates_its_windows_or_sets_records_aside(clust
     assert written(cluster, "fleet-late") == [("d", 4)] and list(warned()) == ["late-records"]
 
 
-@pytest.mark.parametrize(("options", "is_emitted"), [("", False), ("WITH (value_format='JSON')", True)])
+@pytest.mark.parametrize(
+    ("options", "is_emitted"), [("", False), ("WITH (kafka_topic='scans', value_format='JSON')", True)]
+)
 def test_final_result_waits_a_day_only_outside_the_ksqldb_dialect(cluster, options, is_emitted):
     send(cluster, "scans", [(key, {"n": 1}, START + hour * HOUR) for hour in (0, 1) for key in KEYS])
     cluster.sql(f"CREATE STREAM scans (id STRING KEY, n INT) {options}")

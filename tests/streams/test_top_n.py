@@ -1,7 +1,5 @@
 """`top`, `distinct`, `with_key=` and join conditions, compared with plain Python on seeded random input."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass

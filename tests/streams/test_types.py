@@ -1,7 +1,5 @@
 """Tests that user-defined value types are preserved across repartitioning and restarts."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -6,8 +6,6 @@ To run it as a script on a directory or URL, use `python three_programs.py DIREC
 script prints `step` before each batch.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Values of every type that state supports, and a description of values that distinguishes all of them."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections import Counter, OrderedDict, defaultdict, deque

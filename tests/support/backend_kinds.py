@@ -1,7 +1,5 @@
 """Clusters of each kind that a program can write to: an owner, a guest and a `kafka://` connection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sample batches for the batch module tests, in either layout or with forged fields."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from typing import Any

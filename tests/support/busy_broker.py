@@ -1,7 +1,5 @@
 """A helper that keeps a broker busy by blocking another thread inside its turn."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A job queue with a different number of jobs in each state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Helpers that inject a commit failure or other code into a broker's next turn."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Collect the named warnings of a test and of the Python processes that it starts."""
 
-from __future__ import annotations
-
 import logging
 import os
 import tempfile

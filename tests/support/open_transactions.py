@@ -16,10 +16,10 @@ class OtherTransaction:
     def __exit__(self, *exception):
         self._producer.close()
 
-    def send(self, topic, value, key):
+    def send(self, topic, value, key, **options):
         if self._transaction is None:
             self._transaction = Context().run(self._producer.transaction().__enter__)
-        self._producer.send(topic, value, key=key).result()
+        self._producer.send(topic, value, key=key, **options).result()
 
     def end(self, commits):
         if self._transaction is not None:

@@ -1,7 +1,5 @@
 """A helper that runs Python programs in subprocesses."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,14 +5,12 @@ and each `get` follows the write that it returned. A history is linearizable if 
 and each `update` has replaced the value that its function was given.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from math import inf
 from unittest import mock
 
-from streamlog.broker.partitions import row_updates
+from streamlog.broker.partitions import row_conditions
 from tests.support.with_index import VARIABLE
 
 KEYS = ("a", "b", "d")
@@ -55,10 +53,8 @@ def declare(cluster, replicas):
 
 
 def without_condition():
-    """Make leaders accept every update. A negative offset marks a batch that only claims its key."""
-    return mock.patch.object(
-        row_updates, "is_row_unchanged", lambda turn, draft, leader_epoch, offset, keys: offset >= 0
-    )
+    """Make leaders accept every update that does not only claim its key."""
+    return mock.patch.object(row_conditions, "_is_unchanged", lambda broker, turn, read: True)
 
 
 def random_call(rng, name, now):

@@ -1,7 +1,5 @@
 """A group member whose requests a test sends manually, like a client in another process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog import TopicPartition

@@ -8,8 +8,6 @@ The extension is built in a copy of the package, which leaves the optimized buil
 compiler with sanitizers and takes about a minute.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

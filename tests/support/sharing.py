@@ -1,7 +1,5 @@
 """Guests of a shared directory in the test's own process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

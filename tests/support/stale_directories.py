@@ -1,7 +1,5 @@
 """The ways in which a directory or topic is taken away from a process that is using it."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -11,8 +11,6 @@ and the test's own uses of `cluster._backend` reach the owner, while its clients
 A test of something that is meant to differ in a guest is marked `@pytest.mark.exclusive(reason)`, and is skipped.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

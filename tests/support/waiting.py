@@ -1,7 +1,5 @@
 """Helpers for waiting on other threads."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -4,8 +4,6 @@ Windows sends Ctrl-C to all processes of a console. So each child gets a hidden 
 `send_signal(SIGINT)` starts a process that joins it. No program can be sent SIGTERM, so a test that tries is skipped.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ An index changes no result, so the laws must hold with it. Tests that list a top
 lookup reads, are expected to fail. A test whose owner is another process checks `VARIABLE` itself.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest
@@ -24,6 +22,7 @@ def pytest_configure(config: pytest.Config) -> None:
         return decide(image, name, topic_id, partitions, replication_factor, options, *others, **keywords)
 
     patch = pytest.MonkeyPatch()
+    patch.setattr("streamlog.cluster.remote_clients.serving_clients.decide_create_topic", with_index)
     patch.setattr(topic_changes, "decide_create_topic", with_index)
     patch.setitem(os.environ, VARIABLE, "1")
     config.add_cleanup(patch.undo)

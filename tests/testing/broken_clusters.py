@@ -1,7 +1,5 @@
 """Clusters whose replicas are corrupted on purpose, for the tests of the checkers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

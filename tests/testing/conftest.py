@@ -1,7 +1,5 @@
 """Fixtures for testing `streamlog.testing`: a cluster, and a way to run pytest on sample user tests."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Tests for how `assert_records` compares records and reports differences."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the `streamlog_benchmark` fixture, with and without pytest-benchmark."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

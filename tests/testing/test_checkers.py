@@ -1,7 +1,5 @@
 """Each invariant checker detects its violation in a cluster whose state is corrupted on purpose."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

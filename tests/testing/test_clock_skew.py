@@ -1,4 +1,4 @@
-"""The warning for a test whose application and cluster have different times, and its remedies."""
+"""Tests whose application, Kafka clients and cluster have different times."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -47,32 +47,29 @@ def test_time_machine_moves_both_clocks(jobs, time_machine):
 
 @needs_listener
 @pytest.mark.parametrize(
-    ("before", "after", "remedy", "warnings", "kept"),
-    [
-        ("8d", 0, None, [WARNING], 0),
-        ("5d", "3d", None, [WARNING], 0),
-        ("5d", 0, None, [], 1),
-        (0, "8d", None, [], 0),
-        ("1d", "8d", None, [], 0),
-        ("8d", 0, "timestamp", [], 1),
-        ("8d", 0, "LogAppendTime", [], 1),
-    ],
+    ("before", "after", "age_ms", "kept"),
+    [("8d", 0, 0, 1), ("5d", "3d", 0, 1), ("8d", 0, 120_000, 0), (0, "8d", 0, 0), ("8d", "8d", 0, 0)],
 )
-def test_retention_of_a_kafka_clients_record(
-    streamlog_cluster, streamlog_clock, kafka_bootstrap, before, after, remedy, warnings, kept
+def test_retention_counts_from_the_arrival_of_a_kafka_clients_record(
+    streamlog_cluster, streamlog_clock, before, after, age_ms, kept
 ):
-    producer = pytest.importorskip("confluent_kafka").Producer({"bootstrap.servers": kafka_bootstrap})
-    kind = remedy if remedy == "LogAppendTime" else "CreateTime"
-    orders = streamlog_cluster.create_topic("orders", 2, retention_ms="7d", message_timestamp_type=kind)
-    with warnings_as_errors(*warnings):
-        streamlog_clock.advance(before)
-        producer.produce(
-            "orders", b"tea", timestamp=streamlog_clock.wall_ms() if remedy == "timestamp" else 0
-        )
-        assert producer.flush(30) == 0
-        streamlog_clock.advance(after)
-        streamlog_cluster.clean()
-    assert len(list(orders.read())) == kept
+    orders = streamlog_cluster.create_topic("orders", 2, retention_ms="7d")
+    timestamp = streamlog_clock.wall_ms() - age_ms
+    streamlog_clock.advance(before)
+    assert produce(streamlog_cluster, timestamp=timestamp) is None
+    streamlog_clock.advance(after)
+    streamlog_cluster.clean()
+    assert [record.timestamp for record in orders.read()] == [timestamp] * kept
+
+
+def test_retention_of_an_own_record_goes_by_its_timestamp(streamlog_cluster, streamlog_clock):
+    orders = streamlog_cluster.create_topic("orders", 2, retention_ms="7d")
+    timestamp = streamlog_clock.wall_ms()
+    streamlog_clock.advance("8d")
+    with streamlog_cluster.producer() as producer:
+        producer.send(orders, b"tea", timestamp=timestamp)
+    streamlog_cluster.clean()
+    assert not list(orders.read())
 
 
 def test_freezegun_moves_both_clocks(jobs):
@@ -117,15 +114,15 @@ def test_real_time_is_accepted_at_a_past_date(time_machine, cluster_options, top
 
 
 @needs_listener
-@pytest.mark.parametrize(("before", "after", "warnings"), [(8, 0, [WARNING]), (0, 8, [])])
-def test_retention_under_time_machine(time_machine, before, after, warnings):
-    with streamlog.open(":memory:") as cluster, warnings_as_errors(*warnings):
+@pytest.mark.parametrize(("before", "after", "kept"), [(8, 0, 1), (0, 8, 0)])
+def test_retention_under_time_machine(time_machine, before, after, kept):
+    with streamlog.open(":memory:") as cluster:
         orders = cluster.create_topic("orders", 2, retention_ms="7d")
         time_machine.move_to(in_days(before).timestamp())
         produce(cluster)
         time_machine.shift(timedelta(after))
         cluster.clean()
-        assert not list(orders.read())
+        assert len(list(orders.read())) == kept
 
 
 @needs_listener

@@ -1,7 +1,5 @@
 """The fixture `streamlog_path`, with its clock and faults."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 

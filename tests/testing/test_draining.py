@@ -1,7 +1,5 @@
 """`drain`, blocking and with asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

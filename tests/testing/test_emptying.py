@@ -1,7 +1,5 @@
 """`reset(keep_topics=True)` leaves nothing for the next test, or warns."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 

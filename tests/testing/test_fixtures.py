@@ -1,9 +1,8 @@
 """Tests for the pytest plugin, which run pytest on sample user tests."""
 
-from __future__ import annotations
-
 import builtins
 import gc
+import re
 import runpy
 import time
 import weakref
@@ -13,6 +12,7 @@ import pytest
 
 import pytest_streamlog
 import streamlog
+from streamlog.client.services.internals import backend_of
 from streamlog.testing import Faults, MovingClock
 from streamlog.testing.fixtures import (
     describe_state,
@@ -267,7 +267,7 @@ def test_state_report_and_leak_check_do_not_wait_for_a_leader() -> None:
         cluster.brokers[0].pause()
         started = time.monotonic()
         assert (
-            "groups are not shown because not all brokers are running: "
+            "some groups may be missing, because not all brokers are running: "
             "[<Broker 0 paused controller>, <Broker 1 running>]" in describe_state(cluster)
         )
         assert Leaks().found(cluster) == []
@@ -276,7 +276,7 @@ def test_state_report_and_leak_check_do_not_wait_for_a_leader() -> None:
 
 
 def test_per_test_cluster_is_cheap() -> None:
-    """Opening a cluster with a topic and a listener, checking for leaks and closing takes about 12 ms.
+    """Opening a cluster with a topic and a listener, checking for leaks and closing takes about 8 ms.
 
     The limit leaves a margin for machines with shared CPUs.
     """
@@ -321,3 +321,45 @@ def test_marker_rejects_positional_arguments(request: pytest.FixtureRequest) -> 
     request.node.add_marker(pytest.mark.streamlog(3))
     with pytest.raises(ValueError, match=r"streamlog\(brokers=3\)"):
         marked_options(request.node)
+
+
+@pytest.mark.parametrize(
+    "replicas",
+    [
+        pytest.param(replicas, marks=pytest.mark.streamlog(**options))
+        for replicas, options in [
+            (2, {"brokers": 2}),
+            (3, {"brokers": 4}),
+            (1, {"brokers": 3, "default_replication_factor": 1}),
+            (2, {"brokers": 3, "config": {"default.replication.factor": 2}}),
+        ]
+    ],
+)
+def test_topics_get_a_replica_on_each_broker_up_to_three(
+    streamlog_topic: streamlog.Topic, replicas: int
+) -> None:
+    assert streamlog_topic.replication_factor == replicas
+
+
+@pytest.mark.exclusive("it crashes a broker")
+@pytest.mark.streamlog(brokers=3, broker_session_timeout_ms=600_000)
+def test_report_lists_the_groups_of_running_brokers(
+    streamlog_cluster: streamlog.Cluster, kafka_bootstrap: str
+) -> None:
+    orders = streamlog_cluster.declare_topic("orders", value=str, partitions=3)
+    orders.write("tea", partition=0)
+    for name in "abc":
+        streamlog_cluster.consumer_group(name, [orders]).run(bool, stop_at_end=True)
+    coordinators = {name: streamlog_cluster.brokers.coordinator(group=name).id for name in "abc"}
+    reachable = [name for name in "abc" if coordinators[name] != coordinators["a"]]
+    streamlog_cluster.brokers[coordinators["a"]].crash()
+    report = describe_state(streamlog_cluster)
+    assert (
+        reachable and re.findall(r"group (\w)  Empty, 0 members, lag unknown, committed", report) == reachable
+    )
+    assert report.count(":offline") == 1
+
+
+def test_leak_check_does_not_start_the_group_coordinator(streamlog_cluster: streamlog.Cluster) -> None:
+    assert Leaks().found(streamlog_cluster) == []
+    assert "__consumer_offsets" not in backend_of(streamlog_cluster).topics

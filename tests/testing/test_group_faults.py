@@ -1,7 +1,5 @@
 """Forced rebalances and removed members, as each kind of consumer observes them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for `MovingClock`, which runs in real time and can also jump."""
 
-from __future__ import annotations
-
 import time
 
 import pytest
@@ -10,6 +8,7 @@ import streamlog
 from streamlog.errors import ConfigError
 from streamlog.testing import MovingClock, assert_records, settle
 from tests.support.waiting import until
+from tests.wire.wire_client import WireClient
 
 
 def test_clock_can_be_advanced_and_set() -> None:
@@ -64,3 +63,32 @@ def test_settle_waits_for_windows_that_close_when_idle(streamlog_cluster, stream
         streamlog_clock.advance("2h")
         settle(streamlog_cluster)
         assert_records(streamlog_cluster, "totals", [1])
+
+
+@pytest.mark.exclusive("the listener needs the brokers of this process")
+@pytest.mark.streamlog(leaks=False)
+@pytest.mark.parametrize("seconds", [46, 3_600])
+def test_connections_and_sessions_stay_in_real_time(
+    streamlog_cluster, streamlog_clock, kafka_bootstrap, seconds
+) -> None:
+    streamlog_cluster.create_topic("orders", 2)
+    member = {"group_id": "billing", "member_id": "one"}
+    worker = {"group_id": "mailers", "member_id": "one"}
+    topics = {"subscribed_topic_names": ["orders"], "member_epoch": 0}
+    with WireClient(kafka_bootstrap) as client:
+
+        def heartbeat(api, version, **fields):
+            client.send(api, version, **fields)
+            response = client.receive()
+            assert response["error_code"] == 0
+            return response["member_epoch"]
+
+        client.send("FindCoordinator", 3, key="billing", key_type=0)  # this creates the offsets topic
+        client.receive()
+        joining = {"rebalance_timeout_ms": 300_000, "topic_partitions": []}
+        member["member_epoch"] = heartbeat("ConsumerGroupHeartbeat", 1, **member, **topics, **joining)
+        worker["member_epoch"] = heartbeat("ShareGroupHeartbeat", 1, **worker, **topics)
+        for _ in range(2):  # the first heartbeats make sure that the timers have run
+            streamlog_clock.advance(seconds)
+            heartbeat("ShareGroupHeartbeat", 1, **worker)
+            heartbeat("ConsumerGroupHeartbeat", 1, **member)

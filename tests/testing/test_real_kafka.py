@@ -1,7 +1,5 @@
 """Running tests against an external cluster. A streamlog listener replaces Kafka for fast startup."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

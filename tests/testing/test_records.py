@@ -1,7 +1,5 @@
 """Tests for `read_records` and `wait_for_records`."""
 
-from __future__ import annotations
-
 from threading import Timer
 
 import pytest

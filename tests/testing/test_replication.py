@@ -1,7 +1,5 @@
 """The test helpers and the test clock with several brokers."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

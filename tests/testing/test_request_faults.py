@@ -1,7 +1,5 @@
 """Fault injection uses the same rules for in-process clients and for Kafka clients of the listener."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

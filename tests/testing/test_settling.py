@@ -1,7 +1,5 @@
 """`settle` waits until all records are assigned, read and committed, or reports which group is stuck."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

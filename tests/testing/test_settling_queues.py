@@ -1,7 +1,5 @@
 """`settle`, the clock, the faults and the leak check with job queues."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

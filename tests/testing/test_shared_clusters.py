@@ -1,7 +1,5 @@
 """Clusters that several tests share: their faults, clock, options and addresses, and `reset`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

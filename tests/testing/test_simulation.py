@@ -1,7 +1,5 @@
 """Tests for the simulated runtime: one running actor at a time, virtual time and one trace per seed."""
 
-from __future__ import annotations
-
 import threading
 import time
 

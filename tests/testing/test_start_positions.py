@@ -1,7 +1,5 @@
 """`settle` waits until a Kafka client has a position, so that it receives records sent afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from queue import Queue

@@ -1,7 +1,5 @@
 """Tests for `TopologyDriver` itself. The topologies that it runs are tested in `tests/streams`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

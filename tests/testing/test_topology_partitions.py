@@ -1,7 +1,5 @@
 """`TopologyDriver` with topics that were declared with several partitions."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

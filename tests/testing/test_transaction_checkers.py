@@ -1,7 +1,5 @@
 """The transaction and group checkers detect their violations."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

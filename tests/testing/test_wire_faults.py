@@ -1,7 +1,5 @@
 """Injected error responses for Kafka clients, for every API and version."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

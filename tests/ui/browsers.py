@@ -1,7 +1,5 @@
 """Fixtures that open the console in headless Chromium."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -45,6 +43,7 @@ def open_page(browser: Any) -> Iterator[Open]:
         origin = f"http://127.0.0.1:{console.port}"
         contexts.append(browser.new_context(base_url=origin, viewport={"width": 1280, "height": 800}))
         page = contexts[-1].new_page()
+        page.site = console.site
         page.on("console", lambda message: complaints.append(message.text))
         page.on("pageerror", lambda error: complaints.append(error))
         page.on("dialog", lambda dialog: complaints.append(dialog.message) or dialog.dismiss())

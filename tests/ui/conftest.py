@@ -1,7 +1,5 @@
 """Fixtures for the console's tests."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A console without a server for quick tests, and a small cluster that has something for every view."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Records and names that would break a careless page."""
 
-from __future__ import annotations
-
 import json
 
 import streamlog

@@ -3,8 +3,6 @@
 Every test fails if the browser logs a message, opens a dialog or requests another origin.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,8 @@
 """The console's buttons and lists of jobs in headless Chromium, 1280 pixels wide."""
 
-from __future__ import annotations
-
+import threading
+from contextlib import contextmanager
+from itertools import count
 from uuid import UUID
 
 import pytest
@@ -18,6 +19,10 @@ IS_IN_VIEW = """(element) => {
   const box = element.getBoundingClientRect(), card = element.closest(".card").getBoundingClientRect();
   return box.width > 20 && box.right <= Math.min(card.right, innerWidth) && element.scrollWidth <= box.width + 1;
 }"""
+PLACES = """() => [...document.querySelectorAll("main a, main button, main summary")]
+  .filter((target) => target.checkVisibility())
+  .map((target) => [target.closest("[id]").id, target.getBoundingClientRect()])
+  .map(([id, { x, y }]) => [id, Math.round(x), Math.round(y)].join())"""
 
 
 def queue_with_jobs(cluster, failed=3):
@@ -109,3 +114,88 @@ def test_failed_jobs_show_their_errors_and_buttons_on_every_page(open_page, clus
     page.locator("#scheduled-reminder-1 a").first.click()
     expect(page.locator("#record-value")).to_contain_text("word last")
     page.close()
+
+
+@contextmanager
+def busy(cluster, queue):
+    """Keep four workers busy while new jobs arrive. A job whose key is a multiple of five is delayed."""
+    emails, stopping = cluster.declare_topic("emails", key=UUID, value="json"), threading.Event()
+
+    def work(job):
+        stopping.wait(0.3)
+        if job.key.int % 5 == 0:
+            raise streamlog.Retry(after=2)
+
+    def enqueue():
+        for number in count(1_000):
+            emails.write({"text": "word " * (number % 9)}, key=UUID(int=number))
+            if stopping.wait(0.06):
+                return
+
+    threads = [threading.Thread(target=call) for call in (enqueue, lambda: queue.run(work, workers=4))]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        while threads[1].is_alive():
+            queue.stop()
+            threads[1].join(0.1)
+        threads[0].join()
+
+
+def wait_for_update(page):
+    """Wait for two polls, since the second starts only after the first has been applied."""
+    for _ in range(2):
+        page.wait_for_event("request", lambda request: request.headers.get("x-console") == "poll")
+
+
+def test_retry_hits_the_job_that_was_aimed_at_in_a_busy_queue(open_page, cluster):
+    queue = queue_with_jobs(cluster, failed=120)
+    names = [job.name for job in queue.failed()]
+    with busy(cluster, queue):
+        page = open_page(cluster, "/queue?name=mailers", allow_changes=True)
+        sampler = page.site.sampler
+        page.locator("#failed tbody button").nth(3).hover()
+        page.locator("#failed tbody button").first.hover()
+        places, tiles = set(page.evaluate(PLACES)), page.locator("#tiles").inner_text()
+        boxes = [button.bounding_box() for button in page.locator("#failed tbody button").all()[:4]]
+        for number, box in enumerate(boxes):
+            sampler.outdated = lambda number=number: {"queues": 9_000} if number % 2 == 0 else {}
+            wait_for_update(page)
+            page.mouse.click(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+            expect(page.locator("#toast")).to_have_text(f"Enqueued job {names[number]} again.")
+        assert set(page.evaluate(PLACES)) < places
+        assert page.locator("#tiles").inner_text() != tiles
+        page.mouse.move(100, 400)
+        expect(page.locator("#failed tbody tr")).to_have_count(50)
+        page.close()
+    assert set(names[4:]) <= {job.name for job in queue.failed()}
+
+
+def test_retry_all_asks_first(open_page, cluster):
+    queue = queue_with_jobs(cluster, failed=1)
+    page = open_page(cluster, "/queue?name=mailers", allow_changes=True)
+    page.get_by_text("Retry all").click()
+    expect(page.locator("#retry-all button")).to_be_in_viewport(ratio=1)
+    assert queue.status().failed == 1
+    page.locator("#retry-all button").click()
+    expect(page.locator("#failed")).to_contain_text("No job needs attention.")
+    page.reload()
+    expect(page.locator("#toast")).to_be_hidden()
+    page.close()
+
+
+def test_failed_job_is_corrected(open_page, cluster):
+    queue = queue_with_jobs(cluster, failed=1)
+    page = open_page(cluster, "/queue?name=mailers", allow_changes=True)
+    page.locator("#failed tbody a").click()
+    page.get_by_text("Edit and send").click()
+    page.locator("#value").fill('{"text": "short"}')
+    page.get_by_role("button", name="Send").click()
+    expect(page.locator("#failed")).to_contain_text("No job needs attention.")
+    page.close()
+    handled = []
+    queue.run(lambda job: handled.append((job.key, job.value)), stop_at_end=True)
+    assert handled == [(UUID(int=0), {"text": "short"})]

@@ -1,7 +1,5 @@
 """The geometry of charts and graphs, and the formatting of figures."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from random import Random
 

@@ -1,7 +1,5 @@
 """Background jobs expire when no page polls them, and their number is bounded."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import IllegalStateError

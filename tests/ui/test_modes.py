@@ -1,7 +1,5 @@
 """Every view on every kind of cluster, and the promise that browsing changes nothing."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The console at the width of a phone: `pytest -m browser tests/ui`."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

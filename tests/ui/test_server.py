@@ -1,7 +1,5 @@
 """Access control, read-only mode, error pages and the console's life cycle."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys
@@ -14,6 +12,7 @@ import pytest
 import streamlog
 from streamlog import connectors, errors
 from streamlog.client.services import staleness
+from tests.support.imports import names_used_at_run_time
 from tests.ui.consoles import Client, client_of
 
 UI = Path(streamlog.__file__).parent / "ui"
@@ -197,6 +196,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.declarations.descriptions"] = ["declarations_of", "description_of"]
     public["streamlog.client.declarations.typed_input"] = ["TypedInput"]  # shared with the produce command
     public["streamlog.client.handles"] = ["OMITTED"]
+    public["streamlog.dates"] = ["date", "datetime"]
     # An export follows the same rule as every other read of a whole table.
     public["streamlog.client.reading.log_follower"] = ["LogFollower"]
     public["streamlog.client.reading.latest"] = ["at_offsets"]
@@ -210,17 +210,20 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_reports"]
     public["streamlog.client.services.queue_names"] = ["queue_names"]
     public["streamlog.client.queues"] = ["failed_jobs", "listings", "purging"]  # as in the commands
+    public["streamlog.client.services.letters"] += ["PREFIX", "STREAMS_PREFIX", "own_headers"]
+    public["streamlog.connectors.running.resending"] = ["resend_corrected"]
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):
         tree = ast.parse(file.read_text())
-        tree.body = [
-            node for node in tree.body if "TYPE_CHECKING" not in ast.dump(getattr(node, "test", ast.Pass()))
-        ]
+        used = names_used_at_run_time(tree)
         for node in ast.walk(tree):
             if isinstance(node, ast.Import):
                 assert not [alias for alias in node.names if alias.name.startswith("streamlog.")], file
             elif isinstance(node, ast.ImportFrom) and re.match(r"streamlog\b(?!\.ui|\.runtime)", node.module):
-                assert {alias.name for alias in node.names} <= set(public.get(node.module, ())), file
+                names = {
+                    one.name for one in node.names if not node.is_lazy or (one.asname or one.name) in used
+                }
+                assert names <= set(public.get(node.module, ())), file
                 checked += 1
     assert checked > 20

@@ -1,7 +1,5 @@
 """The console after its directory or a topic was deleted or replaced."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 `python -m tests.values.outputs` prints a table of the results. Given such a table, it prints only the differences.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sqlite3

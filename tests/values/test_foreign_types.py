@@ -1,7 +1,5 @@
 """Serdes support pydantic models and NumPy values without depending on either library."""
 
-from __future__ import annotations
-
 import dataclasses
 import subprocess
 import sys

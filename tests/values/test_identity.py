@@ -1,7 +1,5 @@
 """Values have the same identity exactly if they are equal."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from math import inf, nan

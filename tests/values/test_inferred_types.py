@@ -3,8 +3,6 @@
 `changed_types.txt` has the results that differ. Each replaces an error, a changed number or a sink's layout.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from decimal import Decimal

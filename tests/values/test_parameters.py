@@ -32,13 +32,12 @@ def test_parameter_matches_the_row_that_it_inserted(cluster, type, value):
     assert (len(list(found)), found.warnings) == (1, ())
 
 
-@pytest.mark.parametrize("value", [object(), {1}, range(2)], ids=lambda value: type(value).__name__)
 @pytest.mark.parametrize("condition", ["x = ?", "? <> x", "x IN (?)", "x < ?", "x BETWEEN 0 AND ?"])
-def test_parameter_without_a_sql_type_cannot_be_compared(cluster, condition, value):
+def test_parameter_without_a_sql_type_cannot_be_compared(cluster, condition):
     cluster.sql("CREATE STREAM s (x INT) WITH (partitions=2); INSERT INTO s VALUES (1)")
     cluster.sql(f"SELECT x FROM s WHERE {condition}", None)
-    with pytest.raises(SqlError, match=f"type {type(value).__name__} cannot be compared"):
-        cluster.sql(f"SELECT x FROM s WHERE {condition}", value)
+    with pytest.raises(SqlError, match="type object cannot be compared"):
+        cluster.sql(f"SELECT x FROM s WHERE {condition}", object())
 
 
 @pytest.mark.parametrize("value", [{1}, range(2)], ids=lambda value: type(value).__name__)

@@ -4,8 +4,6 @@
 broker with a topic named `TOPIC` that has two partitions. No request changes that topic's partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

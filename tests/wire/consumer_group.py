@@ -1,7 +1,5 @@
 """Send the requests of the consumer group protocol (KIP-848), and summarize their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

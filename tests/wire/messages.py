@@ -1,7 +1,5 @@
 """Random messages for every API, direction and version, and the list of all of them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A member of the share group "jobs" that reads "orders", with direct control of each request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.wire.protocol.codec import Message

@@ -1,7 +1,5 @@
 """Test certificates, generated once per run with the `openssl` command."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

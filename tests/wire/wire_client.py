@@ -1,7 +1,5 @@
 """A minimal Kafka protocol client that gives tests direct control of each request."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

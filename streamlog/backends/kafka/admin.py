@@ -14,12 +14,10 @@ Invariants:
     later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import ConfigResource
@@ -27,9 +25,7 @@ from confluent_kafka.admin import ConfigResource
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.handles import AdminClient
 from streamlog.errors import StreamlogTimeoutError
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.connection import Connection
 
 NEW_CLIENT_MS_MIN: Final = 500
 NEW_CLIENT_MS_MAX: Final = 3_000
@@ -54,9 +50,6 @@ TRANSIENT: Final = frozenset(
     }
 )
 """Errors that mean that the request reached no broker, the wrong one, or a leader that is still taking over."""
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
 class Admin:
@@ -96,7 +89,7 @@ class Admin:
         [future] = self.ask_all(lambda client: {None: request(client)}, context, **facts).values()
         return self._connection.result(future, context, **facts)
 
-    def ask_all(
+    def ask_all[K](
         self,
         request: Callable[[AdminClient], Mapping[K, Future[Any]]],
         context: str,
@@ -122,7 +115,7 @@ class Admin:
             if self._connection.closed:  # by another thread, during the request
                 self.close()
 
-    def _first_response(
+    def _first_response[K](
         self,
         attempts: list[_Attempt],
         request: Callable[[AdminClient], Mapping[K, Future[Any]]],
@@ -185,9 +178,7 @@ class Admin:
         try:
             future = request(client)
             deadline_ms = clock.monotonic_ms() + self._connection.request_ms
-            while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.14.
-                if wait([future], REFRESH_SECONDS).done:
-                    break
+            while not wait([future], REFRESH_SECONDS).done:
                 if clock.monotonic_ms() >= deadline_ms:
                     raise self._connection.translated(KafkaError(KafkaError._TIMED_OUT), context, **facts)
                 with suppress(KafkaException):  # The request's own result reports any failure.
@@ -199,7 +190,7 @@ class Admin:
         finally:
             del client
 
-    def in_thread(self, call: Callable[[], T]) -> Future[T]:
+    def in_thread[T](self, call: Callable[[], T]) -> Future[T]:
         """Run a blocking call in a new thread and return its future."""
         future: Future[T] = Future()
 

@@ -4,10 +4,8 @@
 `cluster_admin`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog import pitfalls
 from streamlog.backends.kafka.cluster_admin import KafkaAdmin
@@ -28,11 +26,12 @@ from streamlog.errors import (
     ConfigError,
 )
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.backends.kafka.consumer import kafka_consumer
+lazy from streamlog.backends.kafka.producer import KafkaProducer
+lazy from streamlog.backends.kafka.transactions import KafkaTransactionalProducer
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.backend import ProducerBackend
 
 CONNECT_MS: Final = 10_000
 REQUEST_MS: Final = 30_000
@@ -67,17 +66,14 @@ class KafkaClients:
     def __init__(self, current: CurrentConnection) -> None:
         self._current = current
 
-    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
-        from streamlog.backends.kafka.producer import KafkaProducer
-        from streamlog.backends.kafka.transactions import KafkaTransactionalProducer
-
+    def producer(
+        self, config: ProducerConfig, loop: CallersLoop | None, defers_fencing: bool = False
+    ) -> ProducerBackend:
         assert isinstance(config, KafkaProducerConfig)
         kind = KafkaProducer if config.transactional_id is None else KafkaTransactionalProducer
         return kind(self._current.get(), config, loop)
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
-        from streamlog.backends.kafka.consumer import kafka_consumer
-
         assert isinstance(config, KafkaConsumerConfig)
         return kafka_consumer(self._current.get(), config, on_close)
 

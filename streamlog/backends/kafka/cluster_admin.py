@@ -3,10 +3,8 @@
 Operations that only an embedded cluster supports raise an error that names an alternative.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from confluent_kafka import ElectionType
 
@@ -28,13 +26,12 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.errors.wording import invalid_argument, plural
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.forking import CurrentConnection
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.queues.backend import ShareGroups
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.table_holds import Hold
+lazy from streamlog.backends.kafka.forking import CurrentConnection
+lazy from streamlog.backends.kafka.share_groups import KafkaShareGroups
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.queues.backend import ShareGroups
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.table_holds import Hold
 
 ANY_TOPIC: Final = "__consumer_offsets"
 
@@ -117,8 +114,6 @@ class KafkaAdmin:
         return self._connection.coordinator.names()
 
     def share_groups(self) -> ShareGroups:
-        from streamlog.backends.kafka.share_groups import KafkaShareGroups
-
         self._share_groups = self._share_groups or KafkaShareGroups(self._cluster, self._current)
         return self._share_groups
 

@@ -11,15 +11,14 @@ Invariant: an offset counts as committed only after the coordinator has confirme
 Source: librdkafka, rd_kafka_commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
 
-from streamlog.backends.kafka.options import is_cooperative
+from streamlog.backends.kafka.commit_metadata import commit_again, is_users, member_fields
+from streamlog.backends.kafka.options import has_consumer_protocol, is_cooperative
 from streamlog.errors import (
     FencedInstanceIdError,
     IllegalGenerationError,
@@ -30,10 +29,8 @@ from streamlog.errors import (
     UnknownMemberIdError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.consumer import KafkaBackend
-    from streamlog.client.consuming.backend import Errors, Offsets
+lazy from streamlog.backends.kafka.consumer import KafkaBackend
+lazy from streamlog.client.consuming.backend import Errors, Offsets
 
 _MEMBERSHIP_ERRORS = (
     FencedInstanceIdError,
@@ -84,6 +81,10 @@ class KafkaCommits:
             raise self._failure(error.args[0]) from error
         if request.error is not None:
             raise request.error
+        if any(map(is_users, offsets.values())) and not any((request.results or {}).values()):
+            member = member_fields(backend.librdkafka.consumer_group_metadata())
+            version = 9 if has_consumer_protocol(backend.config.librdkafka) else 7
+            commit_again(backend.connection, self._group_id, offsets, member, version)
         return request.results or {}
 
     def _wait(self, request: CommitRequest, timeout_ms: int) -> None:
@@ -158,5 +159,10 @@ def _is_ignored_by_auto_commit(error: StreamlogError) -> bool:
 
 
 def committable(offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> list[KafkaTopicPartition]:
-    """Convert offsets to the list that librdkafka's `commit` takes."""
-    return [KafkaTopicPartition(*tp, position.offset, position.metadata) for tp, position in offsets.items()]
+    """Convert offsets to the list that librdkafka's `commit` takes. Empty metadata would become a terminator."""
+    return [
+        KafkaTopicPartition(*tp, position.offset, position.metadata)
+        if position.metadata
+        else KafkaTopicPartition(*tp, position.offset)
+        for tp, position in offsets.items()
+    ]

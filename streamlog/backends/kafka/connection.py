@@ -17,14 +17,13 @@ Sources: KIP-4, KIP-396, KIP-460 and Kafka's `Admin`; confluent-kafka's AdminCli
 Not implemented: reassignments (librdkafka has no such request), ACLs, quotas.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import TimeoutError as LateError
 from contextlib import contextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, TypeVar
+from typing import Any, Concatenate, Final, NoReturn
+lazy from concurrent.futures import Future
 
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, TopicCollection
@@ -69,10 +68,6 @@ from streamlog.runtime import (
     resolver,
 )
 
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-
 _admin: Any = vars(administration)  # its type stubs are incomplete
 SCHEME: Final = "kafka://"
 LOGGER: Final = "streamlog.kafka"
@@ -99,8 +94,6 @@ RECONNECT_MS_MAX: Final = 1_000
 librdkafka's default is ten times as long, which stalls consumers for that long after a broker restart.
 """
 _UNREACHABLE: Final = (KafkaError._TIMED_OUT, KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN)
-
-T = TypeVar("T")
 
 
 def _changes_topics[**P](
@@ -217,7 +210,7 @@ class Connection:
                 timeout_ms=timeout_ms,
             ) from error
 
-    def create_client(
+    def create_client[T](
         self,
         kind: Callable[[dict[str, Any]], T],
         options: Mapping[str, object],
@@ -388,11 +381,15 @@ class Connection:
             for name, topic in found.topics.items()
         }
 
-    def describe_topics(self, names: Iterable[str], context: str, **facts: Any) -> Mapping[str, Future[Any]]:
+    def describe_topics(
+        self, names: Iterable[str], context: str, *, with_operations: bool = False, **facts: Any
+    ) -> Mapping[str, Future[Any]]:
         """Return a completed future per topic. Unlike other metadata requests, this creates no topics."""
         wanted = TopicCollection([str(name) for name in names])
         return self.admin.ask_all(
-            lambda client: client.describe_topics(wanted, request_timeout=self.request_seconds),
+            lambda client: client.describe_topics(
+                wanted, request_timeout=self.request_seconds, include_authorized_operations=with_operations
+            ),
             context,
             **facts,
         )

@@ -15,11 +15,10 @@ Sources: librdkafka, INTRODUCTION.md; KIP-429.
 Not implemented: the `sticky` assignor (librdkafka has range, roundrobin and cooperative-sticky).
 """
 
-from __future__ import annotations
-
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from re import Pattern
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from concurrent.futures import Future
 
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
@@ -35,6 +34,7 @@ from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, Assign
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.errors import (
     LeaderNotAvailableError,
+    LogTruncationError,
     NetworkError,
     NoOffsetForPartitionError,
     OffsetOutOfRangeError,
@@ -42,18 +42,13 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.format.resent_headers import is_copy_for_other
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.client.consuming.assignment import Assignment
-    from streamlog.client.consuming.backend import Errors, Offsets
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.columns import Fields
-    from streamlog.runtime import Waiter
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.client.consuming.assignment import Assignment
+lazy from streamlog.client.consuming.backend import Errors, Offsets
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.columns import Fields
+lazy from streamlog.runtime import Waiter
 
 BATCH_MESSAGES: Final = 1_000
 """The most messages to take from librdkafka in one call. With this many buffered, only one is taken."""
@@ -78,6 +73,8 @@ _MISSING_TOPIC_ERRORS: Final = (
 
 A subscription picks up topics created later. For manual assignments, see `_check_for_deleted_topics`.
 """
+_TRUNCATION: Final = re.compile(r"log truncation detected .*broker end offset is (\d+)")
+"""librdkafka reports a truncation with the code of an offset that is out of range. Only the text has the offset."""
 _CORRUPTION_ERRORS: Final = (KafkaError._BAD_MSG, KafkaError._BAD_COMPRESSION, KafkaError.INVALID_MSG)
 
 
@@ -187,7 +184,7 @@ class KafkaBackend:
     def _fetching_partitions(self, partitions: Collection[AssignedPartition]) -> list[KafkaTopicPartition]:
         return [KafkaTopicPartition(*assigned.tp) for assigned in partitions if assigned.tp in self.fetched]
 
-    def topics_matching(self, pattern: Pattern[str]) -> tuple[str, ...]:
+    def topics_matching(self, pattern: re.Pattern[str]) -> tuple[str, ...]:
         """Implement `ConsumerBackend.topics_matching`."""
         return matching(pattern, self.connection.topics)
 
@@ -392,12 +389,7 @@ class KafkaBackend:
             assigned.read_end.has_gaps = True
         record = record_of(message)
         assigned.fetch_offset = offset + 1
-        group_id = self.engine.copies_for
-        if (
-            record.headers
-            and group_id is not None
-            and is_copy_for_other(record.topic, record.headers, group_id)
-        ):
+        if record.headers and assigned.skips(self.engine, offset, record.headers):
             if not assigned.buffered:
                 assigned.position = offset + 1
             return False
@@ -422,7 +414,11 @@ class KafkaBackend:
             if assigned is not None and offset is not None:
                 _advance_to(assigned, offset)
         elif code == KafkaError._AUTO_OFFSET_RESET:
-            if assigned is not None and assigned.position != UNKNOWN_OFFSET:
+            if assigned is None or assigned.position == UNKNOWN_OFFSET:
+                return
+            if truncation := _TRUNCATION.search(event.str()):
+                self._on_truncated(assigned, int(truncation[1]))
+            else:
                 self._on_out_of_range(assigned)
         elif code == KafkaError.GROUP_AUTHORIZATION_FAILED and self.config.group_id is None:
             pass  # see `NO_GROUP`
@@ -432,6 +428,19 @@ class KafkaBackend:
                 self.fatal = error
             elif not error.retriable and code != KafkaError._MAX_POLL_EXCEEDED:  # librdkafka rejoins then
                 self.errors.append(error)
+
+    def _on_truncated(self, assigned: AssignedPartition, end_offset: int) -> None:
+        """Resume where the logs diverge after an unclean election, or at the position if that is not past it."""
+        if assigned.position > end_offset:
+            try:
+                self.engine.offsets.on_truncated(assigned, end_offset)
+            except LogTruncationError as error:
+                self.faults[assigned] = error
+                return
+        assigned.refetch()  # the buffered records may be among the lost ones
+        if assigned.end_offset is not None:  # do not wait for those
+            assigned.end_offset = min(assigned.end_offset, self.connection.view(assigned.tp).high_watermark)
+        self._fetch_from(assigned, assigned.position)
 
     def _on_out_of_range(self, assigned: AssignedPartition) -> None:
         view = self.connection.view(assigned.tp)

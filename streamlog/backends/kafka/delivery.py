@@ -7,19 +7,14 @@ A `SendFuture` queries a `Delivery` in the same way as it queries a `ProducerBat
 Invariant: the result is set once and completely before any waiter is notified (`is_settled` is set last).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
+lazy from confluent_kafka import KafkaError, Message
 
 from streamlog.client.producing.failures import error_for_record
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import NO_OFFSET, Headers, Record, RecordMetadata
-
-if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Message
-
 
 LOG_APPEND_TIME: Final = 2
 

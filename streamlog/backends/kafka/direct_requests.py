@@ -6,16 +6,14 @@ Sources: KIP-152 (SASL), RFC 5802 (SCRAM), RFC 7628 (OAUTHBEARER).
 Not implemented: Kerberos, OIDC, key stores and client keys in memory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import socket
 import ssl
 from base64 import b64decode, b64encode
 from contextlib import ExitStack
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
+lazy from collections.abc import Callable
 
 from confluent_kafka import KafkaError
 
@@ -29,16 +27,10 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.version import VERSION
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.wire.protocol import codec
+lazy from streamlog.wire.security import scram
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.backends.kafka.connection import Connection
-
-T = TypeVar("T")
-CODEC: Final = "streamlog.wire.protocol.codec"
-SCRAM: Final = "streamlog.wire.security.scram"
-"""Both are imported as plug-ins, because `wire` is in the same layer."""
 NEEDED_VERSION: Final = "share groups need Apache Kafka 4.4"
 RETRY_MS: Final = 100
 SHARE_KEY_TYPE: Final = 2
@@ -82,18 +74,18 @@ class DirectRequests:
 
     def ask_coordinator(self, group_id: str, api: str, version: int, /, **fields: Any) -> Any:
         """Return the part of the response that concerns the group."""
+        return self._retried(lambda: self.ask_coordinator_once(group_id, api, version, **fields))
 
-        def ask() -> Any:
-            context = f"{api} failed for share group {group_id!r}"
-            found = _checked(self._call(self._any_broker(), "FindCoordinator", 3, {"key": group_id}), context)
-            response = self._call((found["host"], found["port"]), api, version, fields)
-            group = _checked(response.get("groups", [response])[0], context)
-            for topic in group.get("topics") or group.get("responses", ()):
-                for partition in topic["partitions"]:
-                    _checked(partition, context)
-            return group
-
-        return self._retried(ask)
+    def ask_coordinator_once(self, group_id: str, api: str, version: int, /, **fields: Any) -> Any:
+        """Do what `ask_coordinator` does, without retries."""
+        context = f"{api} failed for group {group_id!r}"
+        found = _checked(self._call(self._any_broker(), "FindCoordinator", 3, {"key": group_id}), context)
+        response = self._call((found["host"], found["port"]), api, version, fields)
+        group = _checked((response.get("groups") or [response])[0], context)
+        for topic in group.get("topics") or group.get("responses", ()):
+            for partition in topic["partitions"]:
+                _checked(partition, context)
+        return group
 
     def read_share_state(self, group_id: str, topic_id: bytes, partition: int, epoch: int) -> Any:
         """Return the stored state of a share partition. This needs the permission ClusterAction.
@@ -122,7 +114,7 @@ class DirectRequests:
             raise NetworkError("the cluster lists no brokers")
         return [(node.host, node.port) for node in nodes]
 
-    def _retried(self, ask: Callable[[], T]) -> T:
+    def _retried[T](self, ask: Callable[[], T]) -> T:
         runtime = self._connection.runtime
         deadline_ms = runtime.clock.monotonic_ms() + self._connection.request_ms
         while True:
@@ -206,7 +198,7 @@ class DirectRequests:
 
 
 def _scram(step: Callable[[str], str], mechanism: str, user: str, password: str) -> None:
-    scram, nonce = import_module(SCRAM), ssl.RAND_bytes(16).hex()
+    nonce = ssl.RAND_bytes(16).hex()
     digest = scram.HASHES[mechanism]
     first = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
     challenge = step(f"n,,{first}")
@@ -224,11 +216,11 @@ def _scram(step: Callable[[str], str], mechanism: str, user: str, password: str)
 
 
 def _key_of(api: str) -> int:
-    return next(int(key) for key, known in import_module(CODEC).APIS.items() if known.name == api)
+    return next(int(key) for key, known in codec.APIS.items() if known.name == api)
 
 
 def _send(link: socket.socket, api: str, version: int, /, **fields: Any) -> Any:
-    codec, key = import_module(CODEC), _key_of(api)
+    key = _key_of(api)
     link.sendall(codec.encode_request(key, version, 0, "streamlog", fields))
     with link.makefile("rb") as stream:
         size = int.from_bytes(stream.read(4), "big")
@@ -240,7 +232,7 @@ def _send(link: socket.socket, api: str, version: int, /, **fields: Any) -> Any:
 
 def _checked(part: Any, context: str) -> Any:
     """Return a part of a response, or raise its error."""
-    if code := part["error_code"]:
+    if code := part.get("error_code"):
         raise translated(KafkaError(code, part.get("error_message") or KafkaError(code).str()), context)
     return part
 

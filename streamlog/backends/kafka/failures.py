@@ -10,8 +10,6 @@ purged record that a broker may have received.
 Source: librdkafka's rdkafka.h (rd_kafka_resp_err_t).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

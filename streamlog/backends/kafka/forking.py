@@ -7,18 +7,13 @@ The parent's connection raises StoreForkedError in the child. Its librdkafka cli
 destroyed there (see `handles`). The child's connection creates its own at first use.
 """
 
-from __future__ import annotations
-
 import weakref
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog.client.cluster.inherited import continue_in_child
 from streamlog.runtime.hooks import forks
-from streamlog.runtime.imports import forget_unfinished_imports
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.client.cluster.registry import OpenCluster
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.client.cluster.registry import OpenCluster
 
 _watched: Final[weakref.WeakSet[OpenCluster]] = weakref.WeakSet()
 
@@ -62,7 +57,6 @@ def watch(opened: OpenCluster) -> None:
 
 
 def _in_child() -> None:
-    forget_unfinished_imports()
     for opened in list(_watched):
         if opened.handles:
             cast("CurrentConnection", opened.backend).renew()

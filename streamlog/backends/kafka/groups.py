@@ -5,18 +5,18 @@ Invariant: when a consumer looks up its start offsets, it waits for pending tran
 Sources: KIP-396, KIP-222; confluent-kafka's AdminClient.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
 
 from streamlog.backends.kafka.admin import Admin
+from streamlog.backends.kafka.commit_metadata import NO_MEMBER, commit_again, with_exact_metadata
+from streamlog.backends.kafka.commits import committable
 from streamlog.backends.kafka.failures import kafka_error_of, translated
 from streamlog.backends.kafka.handles import AdminClient
 from streamlog.core.group.consumer_protocol import Assignment, encode_assignment
@@ -28,9 +28,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.connection import Connection
 
 COORDINATOR_SECONDS: Final = 3_600
 """The timeout for librdkafka's coordinator lookup, set to the maximum that it allows.
@@ -176,7 +174,7 @@ class Coordinator:
                 if partition.offset >= 0
             }
             if not connection.own_commits.lacks(group_id, offsets):
-                return offsets
+                return with_exact_metadata(connection, group_id, offsets)
             waiter.wait(UNSTABLE_RETRY_MS)
 
     def _offsets(self, group_id: str, is_stable: bool, context: str) -> list[KafkaTopicPartition]:
@@ -221,11 +219,7 @@ class Coordinator:
                 raise  # after a retry, the error means that an earlier attempt deleted the group
 
     def _alter_offsets(self, group_id: str, event: OffsetCommit) -> OffsetCommitReply:
-        offsets = [
-            KafkaTopicPartition(*tp, position.offset, position.metadata)
-            for tp, position in event.offsets.items()
-        ]
-        wanted = [ConsumerGroupTopicPartitions(group_id, offsets)]
+        wanted = [ConsumerGroupTopicPartitions(group_id, committable(event.offsets))]
         context = f"the offsets of group {group_id!r} could not be changed"
         found = self._request(
             group_id,
@@ -238,6 +232,8 @@ class Coordinator:
             else translated(partition.error, context, group_id=group_id, topic=partition.topic)
             for partition in found.topic_partitions
         }
+        if not any(errors.values()):
+            commit_again(self._connection, group_id, event.offsets, NO_MEMBER)
         return OffsetCommitReply(errors)
 
 

@@ -4,8 +4,6 @@ Destroying a client waits for its threads. A child has none of them, so it would
 copy instead. A finalizer does this and not a fork hook, because garbage can be collected before any hook has run.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from typing import Any

@@ -8,26 +8,21 @@ embedded cluster, and a topic that is created later is noticed within `TOPICS_CH
 Source: librdkafka, INTRODUCTION.md (consumer groups); KIP-429 (cooperative rebalancing).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
+lazy from confluent_kafka import Consumer as Librdkafka
+lazy from confluent_kafka import TopicPartition as KafkaTopicPartition
 
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.options import has_consumer_protocol, is_cooperative
 from streamlog.client.metrics import MemberCounts
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from confluent_kafka import Consumer as Librdkafka
-    from confluent_kafka import TopicPartition as KafkaTopicPartition
-
-    from streamlog.backends.kafka.consumer import KafkaBackend
-    from streamlog.client.consuming.assignment import Assignment
+lazy from streamlog.backends.kafka.consumer import KafkaBackend
+lazy from streamlog.client.consuming.assignment import Assignment
 
 TOPICS_CHECK_MS: Final = 1_000
 LEAVE_POLL_SECONDS: Final = 0.01

@@ -13,14 +13,12 @@
 Source: librdkafka 2.16, CONFIGURATION.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final, Self
 
 from streamlog.backends.kafka.refused_options import CONNECTION_PREFIXES, INSTEAD
 from streamlog.config import ClusterConfig, ConsumerConfig, ProducerConfig
-from streamlog.config.option_rules import Rule
+from streamlog.config.option_rules import INT32_MAX, Rule
 from streamlog.errors import ConfigError, UnsupportedOperationError
 from streamlog.errors.wording import closest
 
@@ -82,6 +80,27 @@ SOCKET_TIMEOUT_MS_MAX: Final = 300_000
 SESSION_TIMEOUT_MS_MIN: Final = 6_000  # a broker's group.min.session.timeout.ms
 STOP_AT_END_WAIT_MS: Final = 10
 """With `stop_at_end`, the broker need not wait for more records at the end of each partition."""
+_MAXIMA: Final = {
+    "batch.size": INT32_MAX,
+    "fetch.max.bytes": INT32_MAX - 512,
+    "fetch.min.bytes": 100_000_000,
+    "fetch.wait.max.ms": 300_000,
+    "heartbeat.interval.ms": 1_200_000,  # a third of the longest session
+    "linger.ms": 900_000,
+    "max.in.flight": 1_000_000,
+    "max.partition.fetch.bytes": 1_000_000_000,
+    "max.poll.interval.ms": 86_400_000,
+    "message.max.bytes": 1_000_000_000,
+    "message.send.max.retries": INT32_MAX,
+    "message.timeout.ms": INT32_MAX,
+    "queue.buffering.max.kbytes": INT32_MAX,
+    "request.timeout.ms": 900_000,
+    "retry.backoff.max.ms": 300_000,
+    "retry.backoff.ms": 300_000,
+    "session.timeout.ms": 3_600_000,
+    "transaction.timeout.ms": INT32_MAX,
+}
+"""The highest values of the translated options. librdkafka rejects a higher one, or keeps only its low 32 bits."""
 _ASSIGNORS: Final = ("range", "roundrobin", "cooperative-sticky")
 
 
@@ -269,6 +288,11 @@ def socket_timeout_ms(request_timeout_ms: int) -> int:
     return min(max(SOCKET_TIMEOUT_MS_MIN, request_timeout_ms), SOCKET_TIMEOUT_MS_MAX)
 
 
+def _limited(options: dict[str, Any]) -> dict[str, object]:
+    """Lower the values that exceed librdkafka's maxima, since an embedded cluster accepts them."""
+    return {name: min(value, _MAXIMA[name]) if name in _MAXIMA else value for name, value in options.items()}
+
+
 def producer_options(config: KafkaProducerConfig) -> dict[str, object]:
     """Return the librdkafka options for a producer."""
     request_timeout_ms = config.request_timeout_ms
@@ -283,9 +307,9 @@ def producer_options(config: KafkaProducerConfig) -> dict[str, object]:
         request_timeout_ms = min(request_timeout_ms, config.transaction_timeout_ms)
     if config.compression_level is not None:
         optional["compression.level"] = config.compression_level
-    return {
+    options = {
         "acks": config.acks,
-        "linger.ms": config.linger_ms,
+        "linger.ms": config.linger_ms if config.linger_ms < delivery_timeout_ms else delivery_timeout_ms // 2,
         "batch.size": max(1, config.batch_size),
         "compression.type": config.compression,
         "enable.idempotence": config.enable_idempotence,
@@ -302,6 +326,7 @@ def producer_options(config: KafkaProducerConfig) -> dict[str, object]:
         "socket.timeout.ms": socket_timeout_ms(request_timeout_ms),
         **optional,
     }
+    return _limited(options)
 
 
 def consumer_options(config: KafkaConsumerConfig) -> dict[str, object]:
@@ -314,7 +339,7 @@ def consumer_options(config: KafkaConsumerConfig) -> dict[str, object]:
     fetch_max_bytes = max(1_000, config.fetch_max_bytes)
     wait_ms = config.fetch_max_wait_ms
     optional = {"client.rack": config.client_rack, "group.instance.id": config.group_instance_id}
-    return {
+    options = {
         "auto.offset.reset": "error",
         "check.crcs": config.check_crcs,
         "enable.auto.commit": False,
@@ -335,6 +360,7 @@ def consumer_options(config: KafkaConsumerConfig) -> dict[str, object]:
         **_group_options(config, poll_ms),
         **{name: value for name, value in optional.items() if value is not None},
     }
+    return _limited(options)
 
 
 def _group_options(config: KafkaConsumerConfig, poll_ms: int) -> dict[str, object]:

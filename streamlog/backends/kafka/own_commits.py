@@ -9,8 +9,6 @@ Invariant: no lookup waits longer than `VISIBILITY_WAIT_MS_MAX` after a commit.
 Source: KIP-98 (the coordinator responds to EndTxn once PREPARE_COMMIT is replicated).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -23,7 +21,7 @@ from streamlog.runtime.clock import Clock
 VISIBILITY_WAIT_MS_MAX: Final = 5_000
 ROWS_MAX: Final = 10_000
 """The number of a table's latest rows whose keys are kept for its next lookup, which waits if they are hidden."""
-WrittenRow = tuple[str, int, int, bytes]
+type WrittenRow = tuple[str, int, int, bytes]
 """A topic, partition, offset and key."""
 _is_ignored: Final = ContextVar("streamlog.ignores_own_commits", default=False)
 

@@ -9,10 +9,9 @@ watermark. Only replicas see past the high watermark, so it is also reported as 
 Sources: KIP-79, KIP-98 (ListOffsets and isolation).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from concurrent.futures import Future
 
 import msgspec
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException
@@ -32,12 +31,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import OffsetAndTimestamp, Record, TopicPartition
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.config import TopicConfig
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.config import TopicConfig
 
 READ_MESSAGES: Final = 1_000
 READ_SLICE_SECONDS: Final = 0.1

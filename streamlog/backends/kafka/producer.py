@@ -14,12 +14,10 @@ Sources: librdkafka, INTRODUCTION.md (producer); KIP-794 (records without a key 
 batch's worth of bytes).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
 
@@ -55,14 +53,12 @@ from streamlog.errors import (
 )
 from streamlog.record import Headers
 from streamlog.runtime import ERROR, Logger, Service, may_be_interrupt
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.config.durations import Seconds
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.runtime import Runtime
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.transactions.backend import TransactionBackend
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.runtime import Runtime
 
 PURGED: Final = (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT)
 METADATA_MS: Final = 300_000
@@ -176,7 +172,7 @@ class KafkaProducer:
         self._service = Service(runtime, "streamlog-producer", self._serve)
         self.callbacks = DeliveryCallbacks(self.lock, self._service, runtime)
         self.closing = Exclusion(runtime, self.callbacks, "closing the producer")
-        self._traffic = ProducerTraffic(connection.metrics, self, self.clock.monotonic_ms())
+        self.traffic = ProducerTraffic(connection.metrics, self, self.clock.monotonic_ms())
         self._records_max = sys.maxsize
         self.librdkafka = self.make_client()
 
@@ -498,7 +494,7 @@ class KafkaProducer:
         for waiter in waiters:
             waiter.set()
         settled: Any = delivery
-        self._traffic.settled(settled)
+        self.traffic.settled(settled)
 
     def _note_row(self, row: WrittenRow) -> None:
         self._connection.own_commits.add_rows([row])
@@ -558,4 +554,4 @@ class KafkaProducer:
             self._run_callbacks(self.librdkafka.poll, 0)  # collects the reports of purged records
             self._connection.close_client(self.librdkafka)
         self.callbacks.close()
-        self._traffic.close()
+        self.traffic.close()

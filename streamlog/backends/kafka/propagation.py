@@ -8,21 +8,17 @@ not waited for; it catches up before it serves clients again. One that accepts c
 respond may just be slow, and is waited for until the cluster stops listing it.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from concurrent.futures import Future, wait
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from confluent_kafka import KafkaError
 from confluent_kafka.admin import ConfigResource
 
 from streamlog.backends.kafka.admin import TRANSIENT, error_code, only
 from streamlog.errors import UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.connection import Connection
 
 UNRESPONSIVE_MS: Final = 500
 """The time to wait for a response before checking whether the broker is still alive."""

@@ -6,8 +6,6 @@ never ignored silently: an unknown name that starts with one of `CONNECTION_PREF
 Sources: librdkafka 2.16, CONFIGURATION.md; Kafka's SslConfigs and SaslConfigs; kafka-python's KafkaProducer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -9,21 +9,19 @@ Delayed copies wait in a schedule of their own, because `stop_at_end` waits for 
 scheduled jobs.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable
 
 from streamlog.client.groups.resent_copies import copy_headers, record_for
 from streamlog.client.queues.job import ATTEMPTS, Job
 from streamlog.client.scheduling.schedule import Schedule, schedule_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, RETRIES_SUFFIX
 from streamlog.client.services.internals import internal_producer
-from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Headers, Record
+from streamlog.errors import StreamlogError, TopicAuthorizationError, UnknownTopicOrPartitionError
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Headers, Record
 
 BATCH_BYTES_MAX: Final = 4_096
 """Kafka delivers whole batches, so the jobs of a large one would be copied again and again."""
@@ -35,6 +33,20 @@ _WRITING: Final = {"max_request_size": REQUEST_BYTES_MAX // 2}
 def retries_of(cluster: Cluster, group_id: str) -> Schedule:
     """Return the schedule of a group's delayed copies."""
     return schedule_of(cluster, group_id + RETRIES_SUFFIX)
+
+
+def check_permissions(connection: Connection, group_id: str, topics: Iterable[str]) -> None:
+    """Raise TopicAuthorizationError unless this user may write copies. Without them, jobs can fail unrun."""
+    context = f"the permissions of share group {group_id!r} could not be looked up"
+    for topic, request in connection.describe_topics(topics, context, with_operations=True).items():
+        with suppress(UnknownTopicOrPartitionError):  # the run waits for it
+            allowed = connection.result(request, context, topic=topic).authorized_operations
+            if allowed and not {operation.name for operation in allowed} >= {"WRITE", "DESCRIBE_CONFIGS"}:
+                raise TopicAuthorizationError(
+                    f"share group {group_id!r} cannot run on Kafka, because this user may not copy jobs for a later "
+                    f"attempt; allow Write and DescribeConfigs on topic {topic!r}",
+                    topic=topic,
+                )
 
 
 def job_of(group_id: str, record: Record, deliveries: int) -> Job | None:

@@ -8,17 +8,16 @@ Kafka stores only the options that it knows, and its brokers cap the limit. `del
 `retries` has raised, therefore belong to this connection. Attempts beyond the brokers' limit are made by copies.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Collection, Iterator, Mapping
 
 from msgspec.structs import replace
 
 from streamlog.backends.kafka.connection import GROUP_SOURCE, LOGGER, Connection
 from streamlog.backends.kafka.direct_requests import NEEDED_VERSION, DirectRequests
-from streamlog.backends.kafka.share_copies import retries_of
+from streamlog.backends.kafka.share_copies import check_permissions, retries_of
 from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
@@ -36,14 +35,10 @@ from streamlog.errors import (
 )
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, new_process_lock
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
-
-    from streamlog.backends.kafka.forking import CurrentConnection
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
-    from streamlog.record import TopicPartition
+lazy from streamlog.backends.kafka.forking import CurrentConnection
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.queues.backend import EnqueuedJob, Place, QueueProgress
+lazy from streamlog.record import TopicPartition
 
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
 DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
@@ -264,6 +259,8 @@ class KafkaShareGroups:
         # Workers share a pool, but not one that a forked child has inherited with its parent's connection.
         key = (self._connection, group_id, topics) if is_worker else object()
         group_config = self.config(group_id)
+        if is_worker and key not in self._pools:
+            check_permissions(self._connection, group_id, topics)
         with self._lock:
             if key not in self._pools:
                 self._pools[key] = SharePool(self._cluster, self._connection, group_id, topics, group_config)

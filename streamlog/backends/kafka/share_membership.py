@@ -1,8 +1,7 @@
 """A share consumer of a Kafka cluster, which adds dead jobs and delays to the acknowledgements of its pool."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -11,14 +10,10 @@ from streamlog.client.queues.engine import place_of
 from streamlog.core.share.share_events import ACCEPT, AT_LIMIT, REJECT, RELEASE, RENEW, RETURN
 from streamlog.errors import InvalidRecordStateError, StreamlogError, UnsupportedOperationError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.backends.kafka.share_pool import Held, SharePool
-    from streamlog.client.queues.backend import Outcome
-    from streamlog.client.queues.job import Job
-    from streamlog.config.share_config import ShareGroupConfig
+lazy from streamlog.backends.kafka.share_pool import Held, SharePool
+lazy from streamlog.client.queues.backend import Outcome
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.config.share_config import ShareGroupConfig
 
 PAUSE_MS_MAX: Final = 20
 END_CHECK_MS: Final = 200
@@ -47,7 +42,9 @@ class KafkaShareMembership:
     def group_config(self) -> ShareGroupConfig:
         return self._pool.config
 
-    def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
+    def exchange(
+        self, outcomes: list[Outcome], records_max: int, *, renews: bool = False, timeout_ms: int = 0
+    ) -> Delivery:
         pool = self._pool
         delivery = Delivery()
         clock = self._pool.runtime.clock

@@ -12,11 +12,9 @@ Invariants:
  4. Workers run the last two attempts of a suspect, a job that may have killed a worker, with no other job.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from confluent_kafka import KafkaError, KafkaException
@@ -41,13 +39,11 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import Service, call_all
 from streamlog.runtime.limited_log import LimitedLog
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.queues.job import Job
-    from streamlog.config.share_config import ShareGroupConfig
-    from streamlog.record import Record
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.config.share_config import ShareGroupConfig
+lazy from streamlog.record import Record
 
 CHECK_MS: Final = 50
 FETCH_WAIT_MS: Final = 100
@@ -73,7 +69,7 @@ _INAPPLICABLE: Final = (
 class Held(msgspec.Struct, frozen=True, eq=False):
     """An acquired job, with the earliest time at which its lock may have begun."""
 
-    job: Job
+    job: "Job"
     since_ms: int
     deliveries: int
     """The broker's count for this offset."""
@@ -198,7 +194,8 @@ class SharePool:
                 self._has_outcomes = True
         self._unacknowledged = len(acquired)
         self.acquired += len(acquired)
-        self.ready += acquired
+        # A job that has only its extra delivery left comes first, so that its dead letter is written in time.
+        self.ready += sorted(acquired, key=lambda held: held.deliveries <= self.deliveries_max)
 
     def _held(self, record: Record, since_ms: int, deliveries: int) -> Held | None:
         if (job := job_of(self.group_id, record, deliveries)) is None:
@@ -398,8 +395,11 @@ class SharePool:
             for held, error in failed
             if held.deliveries >= self.deliveries_max or held.job.delivery_count >= limit
         ]:
+            jobs = plural(len(last), "unfinished job")
             message = "%s at the delivery limit will count as failed in any other run or consumer: %s"
-            self.log.warn("last deliveries", message, plural(len(last), "unfinished job"), last[0][1])
+            self.log.warn("last deliveries", message, jobs, last[0][1])
+            if not last[0][1].retriable:  # more jobs would fail without having run
+                self.error = self.error or last[0][1]
         elif failed:
             message = "releasing %s counts toward the delivery limit: %s"
             self.log.warn("released jobs", message, plural(len(failed), "unstarted job"), failed[0][1])

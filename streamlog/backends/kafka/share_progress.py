@@ -4,11 +4,10 @@ Kafka reports the stored start offset, which is the one from before the last ack
 (KIP-1226). The lag can include transaction markers and aborted or deleted records indefinitely.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Iterable
 
 import msgspec
 
@@ -24,14 +23,10 @@ from streamlog.errors import (
     TopicAuthorizationError,
 )
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.backends.kafka.share_pool import SharePool
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.share_pool import SharePool
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.core.replica.replica import ReplicaState
 
 FINISHED_STATES: Final = (2, 4)
 """The delivery states of acknowledged and archived records."""

@@ -1,18 +1,14 @@
 """Build `TopicImage` objects for a Kafka cluster's topics, and compare topic options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from confluent_kafka.admin import ConfigResource
 
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.cluster.topic_changes import INDEX
 from streamlog.errors import UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.connection import Connection
 
 TOPIC_CONFIG_SOURCE: Final = 1
 """The ConfigSource value of an option that was set on the topic itself."""

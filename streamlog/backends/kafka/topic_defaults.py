@@ -1,7 +1,5 @@
 """The cluster options of `connect("kafka://...")`, which are the defaults of the topics that it creates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

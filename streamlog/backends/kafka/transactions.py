@@ -6,13 +6,12 @@
 Sources: KIP-98, KIP-447, KIP-890; librdkafka, INTRODUCTION.md (transactional producer).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
+lazy from confluent_kafka import Producer as Librdkafka
 
 from streamlog.backends.kafka.commits import committable
 from streamlog.backends.kafka.failures import kafka_error_of
@@ -22,6 +21,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.handles import declared_tables
 from streamlog.client.transactions.backend import TransactionBackend
 from streamlog.client.transactions.transaction import Ongoing
+from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
     CommitFailedError,
     ConfigError,
@@ -35,14 +35,10 @@ from streamlog.errors import (
     UnknownMemberIdError,
 )
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from confluent_kafka import Producer as Librdkafka
-
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.backends.kafka.delivery import Delivery
-    from streamlog.backends.kafka.options import KafkaProducerConfig
-    from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.backends.kafka.delivery import Delivery
+lazy from streamlog.backends.kafka.options import KafkaProducerConfig
+lazy from streamlog.client.producing.awaiting import CallersLoop
 
 RETRY_BACKOFF_MS: Final = 20
 _FENCED: Final = (ProducerFencedError, InvalidProducerEpochError)
@@ -261,7 +257,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         deadline_ms = clock.monotonic_ms() + self.end_timeout_ms()
         step = getattr(self.librdkafka, name)
         while True:
-            left_ms = max(0, deadline_ms - clock.monotonic_ms())
+            left_ms = min(max(0, deadline_ms - clock.monotonic_ms()), INT32_MAX)
             try:
                 step(*arguments, *((left_ms / 1000,) if bounded else ()))
                 return True

@@ -18,10 +18,8 @@ Invariants:
 Sources: Kafka RecordAccumulator; KIP-480 (sticky partitioning).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -41,16 +39,14 @@ from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.format.compression import CODECS
 from streamlog.runtime.prefork import is_uwsgi_master
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.client.backend import WritableBackend
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.config.durations import Seconds
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.record import Headers
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.client.transactions.backend import TransactionBackend
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.record import Headers
 
 _CALLBACK_CHECK_MS: Final = 50
 COMMIT_BYTES_MAX: Final = 1024 * 1024
@@ -86,6 +82,7 @@ class RecordAccumulator:
         self.is_closed = False
         self.transactions: TransactionBackend | None = None
         self.sender = Sender(backend, config, loop, self._serve)
+        self.traffic = self.sender.traffic
         self.callbacks = self.sender.callbacks
         self.closing = Exclusion(backend.runtime, self.callbacks, "closing the producer")
         self.expired = ExpiredRecords(self._topic_config)

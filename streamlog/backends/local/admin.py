@@ -3,37 +3,39 @@
 Most modules are imported on first use, to keep `import streamlog` fast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any
+lazy from pathlib import Path
 
-from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
-from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.client.services.internals import backend_of
-from streamlog.client.services.topic_options import checked_assignment, different_options
 from streamlog.cluster.dynamic_config import alter_config
-from streamlog.cluster.marked_directory import derived_replicas_max
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import UnsupportedOperationError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from streamlog.broker.replication.network import Network
-    from streamlog.client.admin import BrokerControl, Listener, Quotas
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.queues.backend import ShareGroups
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.table_holds import Hold
-    from streamlog.storage.cleaner_report import CleanerReport
-
-LISTENER: Final = "streamlog.wire.server.listener"
-"""The listener is independent of the backends, so it is imported by name on first use, like a plug-in."""
+lazy from streamlog.backends.local.broker_control import LocalBrokerControl
+lazy from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
+lazy from streamlog.backends.local.share_groups import LocalShareGroups
+lazy from streamlog.broker.controller.controller import ElectLeaders, Reassign
+lazy from streamlog.broker.replication.network import Network
+lazy from streamlog.broker.requests.api import GroupRequest, TransactionRequest
+lazy from streamlog.client.admin import BrokerControl, Listener, Quotas
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.queues.backend import ShareGroups
+lazy from streamlog.client.services.internals import backend_of
+lazy from streamlog.client.services.topic_options import checked_assignment, different_options
+lazy from streamlog.cluster import lifecycle
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.coordinator_client import ensure_topic
+lazy from streamlog.cluster.marked_directory import derived_replicas_max
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
+lazy from streamlog.cluster.remote_clients.serving_clients import cluster_id
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.cluster.elections import election_of, needs_election
+lazy from streamlog.core.table_holds import Hold
+lazy from streamlog.storage.cleaner_report import CleanerReport
+lazy from streamlog.wire.server import listener
 
 
 def brokers_of(cluster: Cluster) -> BrokerCluster:
@@ -55,8 +57,6 @@ def election_partitions(
 
     A whole topic means its partitions that need the election. If none does, the controller reports that.
     """
-    from streamlog.core.cluster.elections import election_of, needs_election
-
     if topic is None:
         return None
     images = backend.topic(topic).partitions
@@ -74,8 +74,6 @@ class DirectoryAdmin:
         self._backend = backend
 
     def path(self) -> Path:
-        from pathlib import Path
-
         return Path(self._backend.directory.given_location)
 
     def groups(self) -> list[str]:
@@ -83,8 +81,6 @@ class DirectoryAdmin:
         return [hosted.group_id for hosted in groups if not hosted.machine.is_vacant]
 
     def share_groups(self) -> ShareGroups:
-        from streamlog.backends.local.share_groups import LocalShareGroups
-
         return LocalShareGroups(self._backend)
 
     def backup(self, path: Path) -> None:
@@ -118,8 +114,6 @@ class LocalAdmin(DirectoryAdmin):
         return self._backend.directory.streams_path
 
     def cluster_id(self) -> str:
-        from streamlog.cluster.remote_clients.serving_clients import cluster_id
-
         return cluster_id(self._backend.metadata.environment)
 
     def clean(self) -> CleanerReport:
@@ -135,8 +129,6 @@ class LocalAdmin(DirectoryAdmin):
 
     @cached_property
     def _control(self) -> BrokerControl:
-        from streamlog.backends.local.broker_control import LocalBrokerControl
-
         return LocalBrokerControl(self._backend)
 
     def brokers(self) -> Brokers:
@@ -144,9 +136,6 @@ class LocalAdmin(DirectoryAdmin):
         return Brokers(self, (BrokerHandle(id_, self._control) for id_ in ids))
 
     def ensure_coordinator_topic(self, topic: str) -> None:
-        from streamlog.broker.requests.api import GroupRequest, TransactionRequest
-        from streamlog.cluster.coordinator_client import ensure_topic
-
         ensure_topic(self._backend, GroupRequest if topic == CONSUMER_OFFSETS_TOPIC else TransactionRequest)
 
     def derived_replicas_max(self) -> int | None:
@@ -156,8 +145,6 @@ class LocalAdmin(DirectoryAdmin):
         self._backend.end_delays()
 
     def add_broker(self) -> BrokerHandle:
-        from streamlog.cluster import lifecycle
-
         return BrokerHandle(lifecycle.add(self._backend), self._control)
 
     def network(self) -> Network:
@@ -165,13 +152,9 @@ class LocalAdmin(DirectoryAdmin):
         return self._backend.peers.network
 
     def reassign(self, topic: str, assignment: Mapping[int, Iterable[int] | None]) -> None:
-        from streamlog.broker.controller.controller import Reassign
-
         self._backend.control(Reassign(topic, checked_assignment(assignment)))
 
     def elect_leaders(self, topic: str | None, partitions: Iterable[int] | None, election: str) -> None:
-        from streamlog.broker.controller.controller import ElectLeaders
-
         keys = election_partitions(self._backend, topic, partitions, election)
         self._backend.control(ElectLeaders(keys, election))
 
@@ -181,10 +164,7 @@ class LocalAdmin(DirectoryAdmin):
     # -- Kafka clients ---------------------------------------------------------------------------------------
 
     def listen(self, host: str, port: int, options: dict[str, Any]) -> Listener:
-        from importlib import import_module
-
-        listener: Listener = import_module(LISTENER).listen(self._backend, host, port, options)
-        return listener
+        return listener.listen(self._backend, host, port, options)
 
     def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
         return self._backend.metadata.image.scram_credentials
@@ -195,8 +175,6 @@ class LocalAdmin(DirectoryAdmin):
     def alter_client_quotas(
         self, quotas: Mapping[str, float | None], user: str | None, client_id: str | None
     ) -> None:
-        from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
-
         (error,) = alter_client_quotas(self._backend, [Alteration(user, client_id, dict(quotas))])
         if error is not None:
             raise error

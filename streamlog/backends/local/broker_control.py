@@ -1,14 +1,8 @@
 """The `BrokerControl` behind the broker handles of a cluster that this process owns."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.cluster import lifecycle
 from streamlog.cluster.dynamic_config import alter_config
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 class LocalBrokerControl:

@@ -9,19 +9,13 @@ that threshold to -1 when the buffer is full.
 Source: Kafka BufferPool.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.producing.checks import check_size
 from streamlog.client.producing.failures import buffer_exhausted
 from streamlog.client.producing.gate import SPACE_POLL_MS
 from streamlog.errors import ReentrantCallError, StreamlogTimeoutError
 from streamlog.runtime import interrupts_lock_holder
-
-if TYPE_CHECKING:
-    from streamlog.backends.local.sender import Sender
-    from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.backends.local.sender import Sender
+lazy from streamlog.client.producing.awaiting import CallersLoop
 
 
 class BufferPool:

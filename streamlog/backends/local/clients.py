@@ -1,19 +1,16 @@
 """The `ClientFactory` of a cluster whose brokers run in this process."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
+lazy from collections.abc import Callable
 
 from streamlog.config import ConsumerConfig, ProducerConfig
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.backend import WritableBackend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.backends.local.accumulator import RecordAccumulator
+lazy from streamlog.backends.local.consumer import LocalBackend
+lazy from streamlog.backends.local.transaction_manager import transactional_accumulator
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.backend import ProducerBackend
 
 
 class LocalClients:
@@ -28,17 +25,12 @@ class LocalClients:
     def __init__(self, cluster: WritableBackend) -> None:
         self._cluster = cluster
 
-    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
+    def producer(
+        self, config: ProducerConfig, loop: CallersLoop | None, defers_fencing: bool = False
+    ) -> ProducerBackend:
         if config.transactional_id is not None:
-            from streamlog.backends.local.transaction_manager import transactional_accumulator
-
-            return transactional_accumulator(self._cluster, config, loop)
-        from streamlog.backends.local.accumulator import RecordAccumulator
-
+            return transactional_accumulator(self._cluster, config, loop, defers_fencing)
         return RecordAccumulator(self._cluster, config, loop)
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
-        from streamlog.backends.local.consumer import LocalBackend
-        from streamlog.client.consuming.consumer import Consumer
-
         return Consumer(self._cluster, config, on_close, partial(LocalBackend, self._cluster))

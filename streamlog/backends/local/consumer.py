@@ -8,12 +8,10 @@ coordinator.
 Sources: Kafka Fetcher, ConsumerCoordinator (sendOffsetCommitRequest).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import cache, partial
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -37,17 +35,16 @@ from streamlog.errors import (
     UnknownMemberIdError,
 )
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.backends.local.fetch_waiting import FetchGate
-    from streamlog.backends.local.membership import Membership
-    from streamlog.client.backend import LogBackend, WritableBackend
-    from streamlog.client.consuming.assignment import Assignment
-    from streamlog.client.consuming.backend import Errors, Offsets
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.columns import Fields
-    from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
-    from streamlog.runtime import Waiter
+lazy from streamlog.backends.local.fetch_waiting import FetchGate, next_batch_bytes
+lazy from streamlog.backends.local.membership import Membership
+lazy from streamlog.client.backend import LogBackend, WritableBackend
+lazy from streamlog.client.consuming.assignment import Assignment
+lazy from streamlog.client.consuming.backend import Errors, Offsets
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.columns import Fields
+lazy from streamlog.core.group import group_events
+lazy from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
+lazy from streamlog.runtime import Waiter
 
 LEADER_CHANGE_CHECK_MS: Final = 200
 """Interval at which a waiting consumer checks for leader changes."""
@@ -71,8 +68,6 @@ class LocalBackend:
         # Checked before `_fetch_ready` if `fetch_min_bytes` requires waiting.
         self.gate: FetchGate | None = None
         if config.fetch_min_bytes > 1:
-            from streamlog.backends.local.fetch_waiting import FetchGate
-
             self.gate = FetchGate(self.watcher, engine.clock, config)
         self._key_order = KeyOrder(cluster, engine)
         self._matched: tuple[tuple[int, Pattern[str]] | None, tuple[str, ...]] = (None, ())
@@ -292,9 +287,9 @@ class LocalBackend:
                         watcher.mark(watch)
                         return None
                     bytes_max = remaining_bytes
-                reader = self.reader_of(assigned)
+                reader, skipping = self.reader_of(assigned), None if engine.copies_for is None else engine
                 more = assigned.fetch(
-                    reader, bytes_max, config.isolation_level, config.check_crcs, fields, engine.copies_for
+                    reader, bytes_max, config.isolation_level, config.check_crcs, fields, skipping
                 )
             except OffsetOutOfRangeError as error:
                 if assigned.replica is not assigned.partition:
@@ -338,11 +333,8 @@ class LocalBackend:
         returned, whatever its size.
         """
         left_bytes = self._config.fetch_max_bytes - self.fetched_bytes
-        if self.fetched_bytes:
-            from streamlog.backends.local.fetch_waiting import next_batch_bytes
-
-            if next_batch_bytes(self.reader_of(assigned), assigned) > left_bytes:
-                return None
+        if self.fetched_bytes and next_batch_bytes(self.reader_of(assigned), assigned) > left_bytes:
+            return None
         return max(0, left_bytes)
 
     # -- waiting ---------------------------------------------------------------------------------------------
@@ -386,8 +378,6 @@ class LocalBackend:
 
     def join(self, assignment: Assignment) -> Membership:
         """Create the consumer's group membership, which keeps `assignment` up to date, and start its heartbeats."""
-        from streamlog.backends.local.membership import Membership
-
         membership = Membership(self._brokers, self._config, self.watcher, assignment)
         self._brokers.heartbeats.add(membership)
         self._engine.before_delivery = self._key_order.update
@@ -508,6 +498,4 @@ def _group_events() -> Any:
 
     The result is cached, because an `import` statement takes 3 us each time.
     """
-    from streamlog.core.group import group_events
-
     return group_events

@@ -16,8 +16,6 @@ Invariants:
 Source: Kafka DelayedFetch.tryComplete, ReplicaManager.fetchMessages (fetchMinBytes is at most fetchMaxBytes).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from streamlog.broker.partitions.reading import LogReader, check_range, end_for

@@ -12,23 +12,18 @@ A fork in C has no pause, so its child gets that error unless the threads were i
 A parent that may be unable to serve its child first gives up the brokers; see `_stand_by`.
 """
 
-from __future__ import annotations
-
 import weakref
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
-from streamlog.client.cluster.inherited import continue_in_child
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.runtime import ThreadedRuntime, TurnLock, greenlets, new_process_lock, platform, prefork
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.runtime.hooks import forks
-from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
-
-if TYPE_CHECKING:
-    from streamlog.backends.local.shared import SharedDirectory
+lazy from streamlog.backends.local.shared import SharedDirectory
+lazy from streamlog.client.cluster.inherited import continue_in_child
 
 PAUSE_MS_MAX: Final = 10_000
 
@@ -138,8 +133,6 @@ def _check_idle() -> None:
 
 
 def _in_child() -> None:
-    if _watched:
-        forget_unfinished_imports()
     _held.clear()
     while _paused:
         _paused.pop().close_inherited()

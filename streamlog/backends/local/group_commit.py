@@ -10,14 +10,11 @@ Rounds only delay sending. Every wait is short, and a caller whose batch is stil
 itself. A round that an interrupt has left behind therefore costs one such wait, and loses nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.runtime import Runtime, Waiter
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.runtime import Runtime, Waiter
 
 WAIT_MS_MAX: Final = 50
 

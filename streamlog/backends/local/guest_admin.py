@@ -1,10 +1,8 @@
 """The `Admin` of a guest, which forwards changes to the owner of the directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from streamlog.backends.local.admin import election_partitions
 from streamlog.backends.local.reader_admin import StoredAdmin
@@ -12,12 +10,10 @@ from streamlog.client.cluster.brokers import BrokerHandle, Brokers
 from streamlog.client.services.topic_options import checked_assignment
 from streamlog.cluster.dynamic_config import checked_changes, effective
 from streamlog.errors import UnsupportedOperationError
-from streamlog.storage.cleaner_report import CleanerReport
 from streamlog.storage.ownership import read_owner
-
-if TYPE_CHECKING:
-    from streamlog.cluster.sharing.guest import Guest
-    from streamlog.core.table_holds import Hold
+lazy from streamlog.cluster.sharing.guest import Guest
+lazy from streamlog.core.table_holds import Hold
+lazy from streamlog.storage.cleaner_report import CleanerReport
 
 CLEAN_MS_MAX = 24 * 3_600_000
 """Compaction takes as long as it takes."""
@@ -55,8 +51,6 @@ class GuestAdmin(StoredAdmin):
         return report
 
     def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
-        from streamlog.core.table_holds import Hold
-
         holds: dict[str, list[Hold]] = self._backend.call("holds", topics, returns=dict[str, list[Hold]])
         return holds
 

@@ -13,21 +13,17 @@ Invariants:
  3. A member never waits for its own commit, or for a partition that it has paused.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.broker.partitions.reading import end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, read_block
-from streamlog.client.reading.growths import Ends, first_after
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.errors import OffsetOutOfRangeError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend, WritableBackend
-    from streamlog.client.consuming.assigned_partition import AssignedPartition
-    from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.backend import LogBackend, WritableBackend
+lazy from streamlog.client.consuming.assigned_partition import AssignedPartition
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.reading.growths import Ends, first_after
 
 CHECK_MS: Final = 20
 """The interval at which a waiting member checks the older partitions again."""

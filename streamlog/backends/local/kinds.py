@@ -1,18 +1,12 @@
 """The classes of local backends, found by their kind, so that a process without brokers need not import them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import TypeIs, cast
 
 from streamlog.client.services.internals import backend_of, is_shared
-
-if TYPE_CHECKING:
-    from typing import TypeIs
-
-    from streamlog.backends.local.shared import SharedDirectory
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.backends.local.shared import SharedDirectory
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 def is_broker_cluster(backend: Backend | None) -> TypeIs[BrokerCluster]:

@@ -6,24 +6,20 @@
 Sources: KIP-320 (truncation), KIP-392 (reading from followers).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
-from streamlog.client.services.staleness import stale_topic_error
-from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.errors import NotLeaderOrFollowerError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.watching import Watcher
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.consuming.assigned_partition import AssignedPartition
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.watching import Watcher
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.consuming.assigned_partition import AssignedPartition
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.services.staleness import stale_topic_error
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 
 
 class Leaders:

@@ -6,19 +6,15 @@ its session to expire (as they do in Kafka). A departed member therefore repeats
 leaders change, for as long as its session would have lasted.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
 from streamlog.client.retrying import call_any_coordinator
 from streamlog.config import ConsumerConfig
 from streamlog.core.group.group_events import LeaveGroup, LeavingMember
 from streamlog.errors import ClosedError
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.turn import Pending
-    from streamlog.client.backend import WritableBackend
+lazy from streamlog.broker.turns.turn import Pending
+lazy from streamlog.client.backend import WritableBackend
 
 RETRY_BACKOFF_MS: Final = 50
 """Initial backoff before a rejected LeaveGroup is resent. It doubles up to the heartbeat interval."""

@@ -16,10 +16,8 @@ Sources: Kafka AbstractCoordinator, ConsumerCoordinator; KIP-429 (cooperative), 
 Not implemented: KIP-848.
 """
 
-from __future__ import annotations
-
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -44,13 +42,11 @@ from streamlog.errors import (
 )
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.broker.coordinators.hosted_group import HostedGroup
-    from streamlog.client.backend import WritableBackend
-    from streamlog.client.consuming.assignment import Assignment
-    from streamlog.core.group.group_state import GroupView
-    from streamlog.runtime import Waiter
+lazy from streamlog.broker.coordinators.hosted_group import HostedGroup
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.client.consuming.assignment import Assignment
+lazy from streamlog.core.group.group_state import GroupView
+lazy from streamlog.runtime import Waiter
 
 CLIENT_ID: Final = "streamlog"
 TOPICS_CHECK_MS: Final = 200

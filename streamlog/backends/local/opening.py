@@ -1,42 +1,43 @@
 """`streamlog.open`, and the exit hook that closes clusters which the application left open."""
 
-from __future__ import annotations
-
 import atexit
 import os
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal, Unpack
+lazy import warnings
 
 import msgspec
 
 from streamlog import pitfalls
 from streamlog.backends.local.admin import LocalAdmin
-from streamlog.backends.local.clients import LocalClients
-from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.backends.local.opening_hooks import announced, runtime_for
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
-from streamlog.client.services.internals import backend_of, stop_queries, unsent_records
 from streamlog.cluster.dynamic_config import check_second_opening
-from streamlog.cluster.marked_directory import keep_own_factor
 from streamlog.config import ClusterConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS
 from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import invalid_argument, plural
-from streamlog.runtime import WARNING, Logger, Runtime
+from streamlog.runtime import WARNING, Logger, Runtime, prefork
 from streamlog.runtime.hooks import forks
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.owner_lock import locked_error
-
-if TYPE_CHECKING:
-    from typing import Unpack
-
-    from streamlog.backends.local.reader_cluster import ReaderCluster
-    from streamlog.cluster.cluster import Opener
-    from streamlog.config.keywords import ClusterOptions
+lazy from streamlog.backends.local.clients import LocalClients
+lazy from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
+lazy from streamlog.backends.local.reader_cluster import ReaderCluster, open_reader
+lazy from streamlog.backends.local.roles import Role
+lazy from streamlog.backends.local.shared_opening import open_shared
+lazy from streamlog.client.services.internals import backend_of, stop_queries, unsent_records
+lazy from streamlog.cluster.cluster import BrokerCluster, Opener
+lazy from streamlog.cluster.marked_directory import keep_own_factor
+lazy from streamlog.cluster.sharing.terms import adopting_terms, terms_of
+lazy from streamlog.config.keywords import ClusterOptions
+lazy from streamlog.files import local_path
+lazy from streamlog.storage.memory_directories import memory_directory
+lazy from streamlog.version import VERSION
 
 SYNC_MODES: Final = ("full", "normal", "off")
 _DEFAULTS: Final = ClusterConfig()
@@ -97,11 +98,10 @@ def open(
     remembered = parsed.remembered([*(config or ()), *options])
     text = _checked_path(path)
     ignored = pitfalls.checked_names(ignore_warnings)
+    prefork.check_fork_hooks()
     forks.notice()
     cluster: Cluster
     if mode == "r":
-        from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
-
         cluster = open_reader(text, parsed, remembered, runtime_for(text, runtime))
     elif (shared or _sharing_by_default) and not text.startswith(MEMORY):
         if parsed.replica_lag_max_messages is not None:
@@ -129,8 +129,6 @@ def _open_exclusive(
     opener: Opener = "program",
 ) -> Cluster:
     """Open a directory for this process alone, or return another handle if this process has it open."""
-    from streamlog.cluster.cluster import BrokerCluster
-
     others = msgspec.structs.replace(
         parsed, **{name: getattr(_DEFAULTS, name) for name in REMEMBERED_OPTIONS}
     )
@@ -245,10 +243,6 @@ def _open_shared(
     given: Collection[str],
 ) -> Cluster:
     """Open a shared directory. `given` has Kafka's names of the options to insist on, even at their defaults."""
-    from streamlog.backends.local.roles import Role
-    from streamlog.backends.local.shared_opening import open_shared
-    from streamlog.cluster.sharing.terms import adopting_terms, terms_of
-
     if text.startswith("~") and not os.path.exists(text):
         _warn_of_tilde(text, stacklevel=4)
     if Role(role).is_program:
@@ -317,8 +311,6 @@ def _checked_path(path: object) -> str:
             suggestion=f"streamlog.connect({text!r})",
         )
     if ":/" in text and not text.startswith(MEMORY):
-        from streamlog.files import local_path
-
         local_path(text, "path", "a directory, or ':memory:'")
     return text
 
@@ -331,8 +323,6 @@ def _check_runtime(runtime: object) -> None:
 
 def _warn_of_lag_in_messages(messages: int, stacklevel: int) -> None:
     """Warn about `replica_lag_max_messages`, which KIP-16 removed because bursts shrank a healthy ISR."""
-    import warnings
-
     warnings.warn(
         f"replica_lag_max_messages={messages} is a Kafka 0.8 option that was removed in 0.9, because a larger burst of "
         "records removes healthy followers from the in-sync replicas; omit it and rely on replica_lag_time_max_ms",
@@ -342,8 +332,6 @@ def _warn_of_lag_in_messages(messages: int, stacklevel: int) -> None:
 
 def _warn_of_tilde(text: str, stacklevel: int) -> None:
     """Warn that "~" is not expanded. Unlike the built-in `open`, streamlog would create that directory."""
-    import warnings
-
     warnings.warn(
         f"{text!r} creates a directory named {text.split('/')[0]!r} in the current directory, because Python does not "
         f"expand '~' to your home directory; did you mean os.path.expanduser({text!r})?",
@@ -353,13 +341,9 @@ def _warn_of_tilde(text: str, stacklevel: int) -> None:
 
 def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
     if text.startswith(MEMORY):
-        from streamlog.storage.memory_directories import memory_directory
-
         return memory_directory(text[len(MEMORY) :])
     if text.startswith("~") and not os.path.exists(text):
         _warn_of_tilde(text, stacklevel=5)
-    from streamlog.version import VERSION
-
     return ClusterDirectory.open(
         text,
         allow_network_fs=config.allow_network_fs,
@@ -426,7 +410,5 @@ def close_all() -> None:
 
 
 def _warn(text: str) -> None:
-    import warnings
-
     warnings.warn(text, ResourceWarning, stacklevel=2)
     Logger().log(WARNING, text)

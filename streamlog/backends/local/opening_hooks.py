@@ -1,17 +1,13 @@
 """The hooks through which tests and benchmarks take part when an application opens its own directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.runtime import Runtime
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 runtimes: Final[dict[str, Runtime]] = {}
 """The runtime for each test's directory and those inside it, by real path."""

@@ -1,26 +1,25 @@
 """The `Admin` and the `ClientFactory` of a read-only cluster."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
+lazy from collections.abc import Callable, Mapping
+lazy from pathlib import Path
 
 import msgspec
 
 from streamlog.backends.local.admin import DirectoryAdmin
-from streamlog.client.cluster.brokers import BrokerHandle, Brokers
-from streamlog.cluster.marked_directory import derived_replicas_max
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ConsumerConfig, ProducerConfig
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from pathlib import Path
-
-    from streamlog.client.admin import Quotas
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.cluster.readonly.opened_reader import OpenedReader
-    from streamlog.core.table_holds import Hold
+lazy from streamlog.backends.local.consumer import LocalBackend
+lazy from streamlog.backends.local.reader_consumer import ReaderConsumer
+lazy from streamlog.client.admin import Quotas
+lazy from streamlog.client.cluster.brokers import BrokerHandle, Brokers
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.cluster.holds.survey import StoredSurvey, load_stalls
+lazy from streamlog.cluster.marked_directory import derived_replicas_max
+lazy from streamlog.cluster.readonly.opened_reader import OpenedReader
+lazy from streamlog.cluster.remote_clients.serving_clients import cluster_id
+lazy from streamlog.core.table_holds import Hold
 
 
 class StoredAdmin(DirectoryAdmin):
@@ -29,8 +28,6 @@ class StoredAdmin(DirectoryAdmin):
     _backend: ClusterReader
 
     def cluster_id(self) -> str:
-        from streamlog.cluster.remote_clients.serving_clients import cluster_id
-
         return self._backend.with_stores(lambda stores: cluster_id(stores.metadata))
 
     def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
@@ -52,8 +49,6 @@ class ReaderAdmin(StoredAdmin):
     _backend: OpenedReader
 
     def path(self) -> Path:
-        from pathlib import Path
-
         return Path(self._backend.given_location)
 
     def summary(self) -> str:
@@ -67,8 +62,6 @@ class ReaderAdmin(StoredAdmin):
         """Do nothing, because a reader changes nothing."""
 
     def holds(self, topics: list[str]) -> dict[str, list[Hold]]:
-        from streamlog.cluster.holds.survey import StoredSurvey, load_stalls
-
         stalls = self._backend.with_stores(lambda stores: load_stalls(stores.metadata))
         return StoredSurvey(self._backend).all_holds(topics, stalls)
 
@@ -99,8 +92,5 @@ class ReaderClients:
         self._reader.refuse_write("producing")
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
-        from streamlog.backends.local.consumer import LocalBackend
-        from streamlog.backends.local.reader_consumer import ReaderConsumer
-
         config = msgspec.structs.replace(config, enable_auto_commit=False)
         return ReaderConsumer(self._reader, config, on_close, partial(LocalBackend, self._reader))

@@ -8,35 +8,33 @@ environments are shared, or there may be no owner. Consumers use `assign`. Group
 joined, because their coordinator runs in the owner.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from streamlog import pitfalls
-from streamlog.backends.local.kinds import is_broker_cluster
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
 from streamlog.client import signatures
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
+from streamlog.client.cluster_core import check_open
 from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.client.signatures import typed_as
-from streamlog.cluster.readonly.opened_reader import OpenedReader
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ClusterConfig
 from streamlog.errors import ConfigError, NotAStreamlogDirectoryError, StaleDirectoryError
 from streamlog.runtime import Runtime, call_all
 from streamlog.storage.directory import absolute
 from streamlog.storage.ownership import Owner
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.verification import DirectoryReport, ProgressCallback
-    from streamlog.core.transaction.transaction import TransactionState
-    from streamlog.storage.verification import Dumped
+lazy from streamlog.backends.local.kinds import is_broker_cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.opened_reader import OpenedReader
+lazy from streamlog.cluster.readonly.transactions import stored_transactions
+lazy from streamlog.cluster.readonly.verification import DirectoryReport, ProgressCallback, verify_cluster
+lazy from streamlog.core.transaction.transaction import TransactionState
+lazy from streamlog.storage.verification import Dumped
 
 
 def _refusing(operation: str) -> Callable[..., NoReturn]:
@@ -44,7 +42,7 @@ def _refusing(operation: str) -> Callable[..., NoReturn]:
 
     def refuse(self: ReaderCluster, *_: object, **__: object) -> NoReturn:
         """Raise `ReadOnlyError`, because this operation requires write access."""
-        self._check_open()
+        check_open(self)
         self._reader.refuse_write(operation)
 
     return refuse
@@ -61,6 +59,7 @@ class ReaderCluster(Cluster):
         """Wrap an open reader. Use `streamlog.open(path, mode="r")` instead of calling this directly."""
         ClusterClients.__init__(self, reader, ReaderAdmin(reader), ReaderClients(reader))
         self._reader = reader
+        self._own_check = reader.check_path
 
     def __repr__(self) -> str:
         if self._closed:
@@ -73,7 +72,7 @@ class ReaderCluster(Cluster):
     @property
     def owner(self) -> Owner | None:
         """The process that currently has the cluster open for writing, or `None` if there is none."""
-        self._check_open()
+        check_open(self)
         return self._reader.owner()
 
     # -- reading ---------------------------------------------------------------------------------------------
@@ -95,7 +94,7 @@ class ReaderCluster(Cluster):
             ReadOnlyError: The options enable auto-commit.
             ConfigError: An option is unknown or has an invalid value.
         """
-        self._check_open()
+        check_open(self)
         if options.get("enable_auto_commit") or (
             isinstance(config, Mapping) and config.get("enable.auto.commit") in (True, "true")
         ):
@@ -114,9 +113,7 @@ class ReaderCluster(Cluster):
         Returns:
             A report of the findings.
         """
-        from streamlog.cluster.readonly.verification import verify_cluster
-
-        self._check_open()
+        check_open(self)
         return verify_cluster(self._reader, progress, check_files=check_files)
 
     def dump(
@@ -136,7 +133,7 @@ class ReaderCluster(Cluster):
         Raises:
             UnknownTopicOrPartitionError: The topic or partition does not exist.
         """
-        self._check_open()
+        check_open(self)
         return self._reader.dump(topic, partition, start_offset, end_offset)
 
     def transactions(self) -> dict[str, TransactionState]:
@@ -150,9 +147,7 @@ class ReaderCluster(Cluster):
         Raises:
             CorruptRecordError: The transaction log is corrupt.
         """
-        from streamlog.cluster.readonly.transactions import stored_transactions
-
-        self._check_open()
+        check_open(self)
         return stored_transactions(self._reader)
 
     # -- writing ---------------------------------------------------------------------------------------------
@@ -189,11 +184,6 @@ class ReaderCluster(Cluster):
                 self._reader.close()
                 registry.release_reader(self._reader.shared)
             pitfalls.cluster_closed(self)
-
-    def _check_open(self) -> None:
-        if self._closed:
-            self._reader.raise_closed()
-        self._reader.check_path()
 
 
 def open_reader(

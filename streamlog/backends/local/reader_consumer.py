@@ -1,7 +1,5 @@
 """The consumer of a read-only cluster."""
 
-from __future__ import annotations
-
 from typing import NoReturn, cast
 
 from streamlog.client.consuming.consumer import Consumer, engine_of

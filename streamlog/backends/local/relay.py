@@ -7,11 +7,9 @@ Asking takes no lock, so it also works next to an exclusive owner and from a rea
 owner serves the socket only while it has handlers.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local.kinds import is_broker_cluster, shared_directory_of
 from streamlog.client.services.internals import backend_of
@@ -20,13 +18,14 @@ from streamlog.runtime import WARNING, Logger, ThreadedRuntime, new_process_lock
 from streamlog.runtime.hooks import forks
 from streamlog.storage.ownership import live_owner, read_owner
 from streamlog.version import VERSION
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.sharing.frames import Answers
-    from streamlog.cluster.sharing.server import Server
-    from streamlog.cluster.sharing.transport import Connection
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.sharing import frames
+lazy from streamlog.cluster.sharing.frames import Answers
+lazy from streamlog.cluster.sharing.server import Server
+lazy from streamlog.cluster.sharing.sockets import SocketTransport
+lazy from streamlog.cluster.sharing.transport import Connection
+lazy from streamlog.storage import guests
 
 REPLY_MS_MAX: Final = 60_000
 """The default time limit. Restarting a connector first completes its current batch."""
@@ -34,7 +33,7 @@ GRACE_MS: Final = 250
 """The asker waits this much longer than the host, which can name a guest that does not respond."""
 TAKEOVER_POLL_MS: Final = 5
 
-Handler = Callable[[dict[str, Any]], Any]
+type Handler = Callable[[dict[str, Any]], Any]
 
 _lock: Final = new_process_lock()
 _servers: Final[dict[BrokerCluster, tuple[Server, list[Handler]]]] = {}
@@ -77,9 +76,6 @@ def answering(cluster: Cluster, handler: Handler, *, in_memory: bool = False) ->
 
 
 def _serve(backend: BrokerCluster) -> tuple[Server, list[Handler]]:
-    from streamlog.cluster.sharing.server import Server
-    from streamlog.cluster.sharing.sockets import SocketTransport
-
     backend.check_usable()
     transport = SocketTransport(backend.runtime)
     location = backend.directory.location
@@ -108,9 +104,6 @@ def ask(
         StreamlogTimeoutError: A process did not respond. The message names it.
         StorageError: This user may not connect.
     """
-    from streamlog.cluster.sharing import frames
-    from streamlog.cluster.sharing.sockets import SocketTransport
-
     path = os.fspath(location)
     runtime = ThreadedRuntime()
     transport = SocketTransport(runtime)
@@ -141,16 +134,11 @@ def _exchange(
     runtime: ThreadedRuntime, connection: Connection, data: bytearray, deadline_ms: int
 ) -> Answers | None:
     """Send a request and return the response, or None if the connection or the time ends first."""
-    from streamlog.cluster.sharing import frames
-    from streamlog.cluster.sharing.sockets import SocketTransport
-
     poller = SocketTransport(runtime).poller()
     try:
         poller.add(connection)  # type: ignore[arg-type]
         connection.queue(data)
-        while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.14.
-            if (left_ms := deadline_ms - runtime.clock.monotonic_ms()) <= 0:
-                break
+        while (left_ms := deadline_ms - runtime.clock.monotonic_ms()) > 0:
             connection.flush()
             poller.wait(left_ms)
             for answers in connection.receive(frames.decoder(frames.Answers)):
@@ -166,8 +154,6 @@ def _exchange(
 
 def _expects_host(path: str) -> bool:
     """Return whether a shared directory is between two owners."""
-    from streamlog.storage import guests
-
     owner = live_owner(path)
     return owner.shared if owner is not None else bool(guests.live_guests(path))
 

@@ -1,8 +1,7 @@
 """The part that an opening of a shared directory takes in choosing the owner."""
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
+from functools import cached_property
 
 
 class Priority(IntEnum):
@@ -37,7 +36,7 @@ class Role(Enum):
     def is_program(self) -> bool:
         return self in (Role.PROGRAM, Role.JOB)
 
-    @property
+    @cached_property
     def must_own(self) -> bool:
         return self in (Role.SERVER, Role.RESTARTING_SERVER, Role.BENCHMARK)
 

@@ -28,11 +28,9 @@ Invariants:
 Source: Kafka Sender.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 from streamlog._native import speedups
 from streamlog.broker.requests import api
@@ -46,14 +44,11 @@ from streamlog.errors import ReentrantCallError, StreamlogError, StreamlogTimeou
 from streamlog.format.batch import Batch
 from streamlog.format.compression import CODECS, Codec
 from streamlog.runtime import Service, holds_lock
-
-if TYPE_CHECKING:
-    from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.client.backend import WritableBackend
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.config import ProducerConfig
-ResultT = TypeVar("ResultT")
+lazy from streamlog.broker.requests.producer_identity import ProducerIdentity
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.config import ProducerConfig
 
 
 class Sender:
@@ -119,7 +114,7 @@ class Sender:
 
     # -- steps -----------------------------------------------------------------------------------------------
 
-    def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
+    def run_step[ResultT](self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
         """Call `step(*arguments)` while holding the producer's lock, and return its result.
 
         A step is any operation that changes the producer's batches. If a signal handler or finalizer calls this in
@@ -137,7 +132,7 @@ class Sender:
             finally:
                 self.is_in_step = False
 
-    def try_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT | None:
+    def try_step[ResultT](self, step: Callable[..., ResultT], *arguments: Any) -> ResultT | None:
         """Call `step(*arguments)` while holding the producer's lock, unless that is unsafe in this thread.
 
         This serves `send`, which finalizers and signal handlers may call at any point. Return the step's result, or
@@ -308,8 +303,6 @@ class Sender:
         Return None if idempotence is not needed, or if no ID can be allocated right now.
         """
         if self.config.enable_idempotence or self.backend.always_numbers_batches:
-            from streamlog.broker.requests.producer_identity import ProducerIdentity
-
             try:
                 self.identity = ProducerIdentity(self.backend.new_producer_id)
             except ReentrantCallError:

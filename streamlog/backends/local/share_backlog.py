@@ -4,13 +4,12 @@ The group's state has only ranges of offsets. Those that no consumer has started
 aborted records and copies for other groups, so their jobs are found by reading the log.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
+lazy from collections.abc import Iterator
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.consuming.assigned_partition import read_block
@@ -23,16 +22,12 @@ from streamlog.format.batch import parse_header
 from streamlog.record import Record
 from streamlog.storage.keys import BATCH_START
 from streamlog.storage.log import iterate_values
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.core.share.share_events import SharePartitionView
-    from streamlog.record import TopicPartition
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.core.share.share_events import SharePartitionView
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.storage.env_transactions import Snapshot
 
 COUNTED_BYTES: Final = 1024 * 1024
 """The part of a partition's backlog in which records are read. The rest is counted from the batch headers."""

@@ -1,11 +1,9 @@
 """The `ShareGroups` of a cluster directory, for its owner, its guests and its readers."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cache
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -24,13 +22,11 @@ from streamlog.core.share.share_state import ShareMember, ShareSettings
 from streamlog.record import TopicPartition
 from streamlog.storage.guests import read_guest
 from streamlog.storage.ownership import read_owner
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.cluster.share_groups import Brokers
-    from streamlog.cluster.sharing.guest import Guest
-    from streamlog.config.share_config import ShareConsumerConfig
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.cluster.share_groups import Brokers
+lazy from streamlog.cluster.sharing.guest import Guest
+lazy from streamlog.config.share_config import ShareConsumerConfig
 
 _UNUSED: Final = events.ShareGroupView(ShareSettings(), 0, {}, {})
 

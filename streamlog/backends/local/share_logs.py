@@ -1,26 +1,23 @@
 """The partitions that an in-process share consumer reads: their bounds, their records and their changes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
+from functools import cached_property
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, read_block
+from streamlog.client.consuming.assigned_partition import FIRST_FETCH_BYTES, AssignedPartition
 from streamlog.client.retrying import UNAVAILABLE_ERRORS
 from streamlog.cluster.share_groups import log_range, state_partition
 from streamlog.errors import ClosedError, OffsetNotAvailableError, StreamlogTimeoutError
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.watching import Watch
-    from streamlog.client.backend import LogBackend
-    from streamlog.cluster.share_groups import Brokers
-    from streamlog.core.share.share_events import LogRange
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.watching import Watch
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.cluster.share_groups import Brokers
+lazy from streamlog.core.share.share_events import LogRange
 
 UNAVAILABLE: Final = (*UNAVAILABLE_ERRORS, ClosedError, StreamlogTimeoutError)
 """The errors of a partition whose leader is changing."""
@@ -39,6 +36,10 @@ class ShareLog:
         self._records: list[Record] = []
         self._start = self._end = 0
 
+    @cached_property
+    def _cursor(self) -> AssignedPartition:
+        return AssignedPartition(TopicPartition(self.partition.topic, self.partition.number), self.partition)
+
     def update(self) -> None:
         before, self.range = self.range, None
         view = settled_view_of(self.partition)
@@ -52,10 +53,10 @@ class ShareLog:
     def read(self, first: int, end: int) -> tuple[list[Record], int]:
         """Return the records from `first` up to an offset that is at most `end`, and that offset."""
         if not self._start <= first < self._end:
-            self._records, self._end = read_block(
-                self._cluster, self.partition, first, self._isolation_level, FIRST_FETCH_BYTES
-            )
-            self._start = first
+            cursor, reader = self._cursor, self._cluster.leader_of(self.partition).reader
+            cursor.seek(first)
+            cursor.fetch(reader, FIRST_FETCH_BYTES, self._isolation_level, True)
+            self._records, self._start, self._end = cursor.buffer, first, cursor.fetch_offset
             if self._end <= first:
                 raise OffsetNotAvailableError(f"offset {first} of {self.partition.name} is not readable yet")
         records = self._records
@@ -81,12 +82,17 @@ class ShareLogs:
         self._watches: list[Watch] = []
         self._versions: object = None
 
-    def ranges(self, isolation_level: str) -> list[LogRange]:
-        """Return the bounds of the available logs. Any later change ends the watcher's next wait."""
+    def ranges(self, isolation_level: str, *, may_be_old: bool = False) -> list[LogRange]:
+        """Return the bounds of the available logs. Any later change ends the watcher's next wait.
+
+        With `may_be_old`, read them only if the partitions or their leaders have changed.
+        """
         cluster = self._cluster
         watcher = self.watcher
         versions = cluster.metadata_version, cluster.leaders_version, isolation_level
         is_complete = self.is_complete and versions == self._versions
+        if is_complete and may_be_old:
+            return self.known_ranges()
         self.is_complete = False
         if not is_complete:
             is_complete = self._open(isolation_level)

@@ -1,22 +1,17 @@
 """The `Admin` and the `ClientFactory` of a shared directory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from pathlib import Path
 
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
 from streamlog.config import ConsumerConfig, ProducerConfig
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from streamlog.backends.local.shared import SharedDirectory
-    from streamlog.client.admin import Listener
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.backends.local.shared import SharedDirectory
+lazy from streamlog.client.admin import Listener
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.backend import ProducerBackend
 
 OWNERS_CALLS: Final = frozenset({"brokers", "add_broker", "network"})
 """The calls whose results can inject faults, if this process runs the brokers."""
@@ -42,8 +37,6 @@ class SharedAdmin:
             brokers.end_delays()
 
     def path(self) -> Path:
-        from pathlib import Path
-
         return Path(self._shared.given_location)
 
     def summary(self) -> str:
@@ -61,10 +54,12 @@ class SharedClients:
     def __init__(self, shared: SharedDirectory) -> None:
         self._shared = shared
 
-    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
+    def producer(
+        self, config: ProducerConfig, loop: CallersLoop | None, defers_fencing: bool = False
+    ) -> ProducerBackend:
         if config.transactional_id is None:
             return self._shared.plain_producer(config, loop)
-        return LocalClients(self._shared.for_clients()).producer(config, loop)
+        return LocalClients(self._shared.for_clients()).producer(config, loop, defers_fencing)
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
         return LocalClients(self._shared.for_clients()).consumer(config, on_close)

@@ -1,11 +1,10 @@
 """Open a shared directory and register it, so that later openings in the process use the same one."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+lazy from importlib import import_module
 
 from streamlog.backends.local import forking
 from streamlog.backends.local.roles import Role
@@ -21,11 +20,9 @@ from streamlog.runtime import Runtime, new_process_lock
 from streamlog.runtime.hooks import forks
 from streamlog.storage.directory import absolute
 from streamlog.storage.owner_lock import locked_error
-
-if TYPE_CHECKING:
-    from streamlog.client.admin import Admin
-    from streamlog.cluster.sharing.frames import Terms
-    from streamlog.cluster.sharing.handlers import Handler
+lazy from streamlog.client.admin import Admin
+lazy from streamlog.cluster.sharing.frames import Terms
+lazy from streamlog.cluster.sharing.handlers import Handler
 
 PLUGINS: Final = frozenset({"streamlog.client.cluster.owner_view", "streamlog.ui.owner"})
 """The modules whose `answer(cluster, request)` a relayed request may call in the owner."""
@@ -95,8 +92,6 @@ def _open(location: str, terms: Terms, role: Role, runtime: Runtime | None) -> C
 
 
 def _plugin(handles: dict[Cluster, None], name: str) -> Handler:
-    from importlib import import_module
-
     if name not in PLUGINS:
         raise InvalidRequestError(f"unknown plug-in {name[:100]!r}")
     answer: Callable[[Cluster, dict[str, Any]], Any] = import_module(name).answer

@@ -8,8 +8,6 @@ The functions are pure, so any thread may call them on behalf of a member (see `
 Source: Kafka ConsumerCoordinator.onLeaderElected, AbstractCoordinator.onLeaderElected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from streamlog.broker.turns.turn import Pending

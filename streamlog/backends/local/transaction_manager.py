@@ -8,13 +8,11 @@ A turn is one round in which a broker processes its queued requests in one LMDB 
 Source: Kafka TransactionManager, KIP-98, KIP-447, KIP-890.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Sequence
 
 from streamlog.backends.local.accumulator import RecordAccumulator
 from streamlog.backends.local.transactional_identity import TransactionalIdentity, take_over
-from streamlog.broker.coordinators.offset_commits import transactional
 from streamlog.broker.requests.api import AddPartitions, EndTxn
 from streamlog.client.retrying import COORDINATOR_MOVES
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
@@ -36,29 +34,29 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import fresh_copy
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.client.backend import WritableBackend
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.transactions.transaction import Transaction
-    from streamlog.config import ProducerConfig
-    from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
+lazy from streamlog.broker.coordinators.offset_commits import transactional
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.transactions.transaction import Transaction, state_of
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
 
 _EXHAUSTED = -1, PRODUCER_EPOCH_MAX + 1
 """An exhausted producer ID and epoch, which makes the first `take_over` request a new ID."""
 
 
 def transactional_accumulator(
-    backend: WritableBackend, config: ProducerConfig, loop: CallersLoop | None = None
+    backend: WritableBackend,
+    config: ProducerConfig,
+    loop: CallersLoop | None = None,
+    defers_fencing: bool = False,
 ) -> RecordAccumulator:
     """Create a transactional producer's accumulator. Fence the previous producer and abort its transaction.
 
-    In an event loop, which must not block, fencing is postponed until `take_over`.
+    In an event loop, which must not block, and with `defers_fencing`, that is postponed until `take_over`.
     """
-    stamp = _EXHAUSTED if loop is not None else take_over(backend, config)
+    stamp = _EXHAUSTED if loop is not None or defers_fencing else take_over(backend, config)
     accumulator = RecordAccumulator(backend, config, loop)
     accumulator.transactions = TransactionManager(backend, accumulator, stamp, loop is not None)
     return accumulator
@@ -256,8 +254,6 @@ def _ended_before(what: str) -> TransactionAbortableError:
 
 def hold_offsets(transaction: Transaction) -> None:
     """Send an open transaction's offsets to their groups now, as Kafka's clients may do at any time."""
-    from streamlog.client.transactions.transaction import state_of
-
     manager, ongoing = state_of(transaction)
     assert isinstance(manager, TransactionManager)
     manager.hold_offsets(ongoing)

@@ -5,18 +5,12 @@
 Source: Kafka TransactionManager (completeTransaction, bumpIdempotentEpochAndResetIdIfNeeded).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.requests.api import InitProducerId
 from streamlog.broker.requests.producer_identity import ProducerIdentity
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import WritableBackend
-    from streamlog.config import ProducerConfig
-    from streamlog.format.batch import Batch
+lazy from streamlog.client.backend import WritableBackend
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.format.batch import Batch
 
 
 class TransactionalIdentity(ProducerIdentity):

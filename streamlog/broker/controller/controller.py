@@ -16,10 +16,8 @@ computed from (compare-and-swap).
 Sources: KIP-500, KIP-631 (broker registration and heartbeats); Kafka QuorumController, ClusterControlManager.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -28,12 +26,10 @@ from streamlog.core.cluster.cluster_image import ClusterImage, MetadataRecord, T
 from streamlog.core.cluster.leases import LeaseTable
 from streamlog.core.cluster.partition_changes import ElectionRules
 from streamlog.errors import NotControllerError
-
-if TYPE_CHECKING:
-    from streamlog.broker.metrics.counters import ControllerCounts
-    from streamlog.broker.turns.turn import Turn
-    from streamlog.config import ClusterConfig
-
+from streamlog.runtime.clock import Clock, connection_clock
+lazy from streamlog.broker.metrics.counters import ControllerCounts
+lazy from streamlog.broker.turns.turn import Turn
+lazy from streamlog.config import ClusterConfig
 
 UNCLEAN_OPTION: Final = "unclean.leader.election.enable"
 
@@ -108,7 +104,7 @@ class Metadata(Protocol):
     """The part of the `MetadataLog` that its controller reads."""
 
     image: ClusterImage
-    controller_counts: ControllerCounts | None
+    controller_counts: "ControllerCounts | None"
 
     def min_isr_for_elr(self, topic: TopicImage) -> int | None: ...
 
@@ -116,8 +112,10 @@ class Metadata(Protocol):
 class Controller:
     """The lease table, and the decisions that the metadata log makes on behalf of the controller."""
 
-    def __init__(self, metadata: Metadata, config: ClusterConfig) -> None:
+    def __init__(self, metadata: Metadata, config: ClusterConfig, clock: Clock) -> None:
         self._metadata = metadata
+        self.lease_time_ms = connection_clock(clock).monotonic_ms
+        """Returns the current time on the clock of the leases."""
         self._config = config
         self.leases = LeaseTable(config.broker_session_timeout_ms, config.broker_heartbeat_interval_ms)
         self.is_connected: Callable[[int], bool] = lambda broker_id: True
@@ -167,10 +165,11 @@ class Controller:
             self._elects_leaderless = True
         self._config = config
 
-    def check_controller(self, now_ms: int) -> None:
+    def check_controller(self) -> None:
         """Raise NotControllerError unless the controller has a valid lease and is connected."""
         image = self._metadata.image
-        if image.controller_id not in self.leases.live(now_ms) or not self.is_connected(image.controller_id):
+        live = self.leases.live(self.lease_time_ms())
+        if image.controller_id not in live or not self.is_connected(image.controller_id):
             raise NotControllerError(
                 f"the controller, broker {image.controller_id}, is not responding; a running broker will "
                 "take over when the controller's session expires after "
@@ -179,20 +178,26 @@ class Controller:
                 controller_id=image.controller_id,
             )
 
+    def may_take_control(self, broker_id: int) -> bool:
+        """Return whether a broker is live and no other live broker is the controller."""
+        return self.leases.may_take_control(
+            broker_id, self._metadata.image.controller_id, self.lease_time_ms()
+        )
+
     def decide(self, turn: Turn, request: object) -> tuple[Sequence[MetadataRecord], object]:
         """Handle a request, and return the records to append and the reply. Errors propagate."""
         image = self._metadata.image
         rules = self.rules
         match request:
             case RenewLease():
-                turn.effects.append(lambda: self.leases.renew(request.broker_id, turn.now_ms))
+                turn.effects.append(lambda: self.leases.renew(request.broker_id, self.lease_time_ms()))
                 if image.brokers[request.broker_id].fenced:
                     return broker_states.unfence(image, [request.broker_id], rules), None
                 return (), None
             case ExpireLeases():
                 return self._expire_leases(turn, request), None
             case TakeControl():
-                if not self.leases.may_take_control(request.broker_id, image.controller_id, turn.now_ms):
+                if not self.may_take_control(request.broker_id):
                     return (), image.controller_id
                 if image.controller_id == request.broker_id:
                     return (), image.controller_id
@@ -206,7 +211,7 @@ class Controller:
                 return broker_states.register(
                     image, request.broker_id, request.incarnation, rules, has_crashed=request.has_crashed
                 ), None
-        self.check_controller(turn.now_ms)
+        self.check_controller()
         match request:
             case isr_changes.Proposal():  # an `AlterPartition` request
                 altered = isr_changes.alter_partition(image, request, rules)
@@ -232,7 +237,7 @@ class Controller:
                 f"broker {request.broker_id} is not the controller in epoch {image.controller_epoch}",
                 controller_id=image.controller_id,
             )
-        gone = [b for b in self.leases.expired(turn.now_ms) if b in image.brokers]
+        gone = [b for b in self.leases.expired(self.lease_time_ms()) if b in image.brokers]
         turn.effects.append(lambda: self._count_timeouts(gone))  # before the records are applied
         fenced = broker_states.fence(image, gone, self.rules)
         if fenced or not self._elects_leaderless:
@@ -254,7 +259,7 @@ class Controller:
         turn.effects.append(lambda: self.leases.drop(broker_id))
         records: list[Any] = []
         if image.controller_id == broker_id:
-            live = self.leases.live(turn.now_ms)
+            live = self.leases.live(self.lease_time_ms())
             successors = [
                 b for b in image.active_brokers() if b != broker_id and b in live and self.is_connected(b)
             ]

@@ -14,23 +14,18 @@ Invariants:
 Leases, elections and ISR changes, which multi-broker clusters need, are in `broker.controller.controller`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-from streamlog.broker.metrics.events import record_changes
-from streamlog.broker.partitions.checkpointing import copy_of, save_image, try_to_save
-from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.partitions.partition import load_state
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import DEFER, Pending, RequestHandler, Turn
 from streamlog.config.cluster_config import TopicConfig
-from streamlog.core.cluster import cluster_image, topic_changes
+from streamlog.core.cluster import cluster_image
 from streamlog.core.cluster.cluster_image import (
     INTERNAL_TOPICS,
     ClusterImage,
@@ -57,12 +52,16 @@ from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
-
-if TYPE_CHECKING:
-    from streamlog.broker.controller.controller import Controller
-    from streamlog.broker.metrics.counters import ControllerCounts
-    from streamlog.config import ClusterConfig
-    from streamlog.runtime.activity import EventLog
+lazy from streamlog.broker.controller.controller import Controller
+lazy from streamlog.broker.metrics.counters import ControllerCounts
+lazy from streamlog.broker.metrics.events import record_changes
+lazy from streamlog.broker.partitions.checkpointing import copy_of, save_image, try_to_save
+lazy from streamlog.broker.partitions.maintenance import PutCheckpoints
+lazy from streamlog.config import ClusterConfig
+lazy from streamlog.core.cluster import topic_changes
+lazy from streamlog.core.cluster.broker_states import clear_elrs
+lazy from streamlog.runtime.activity import EventLog
+lazy from streamlog.storage.cleaner import CleanerCheckpoint, save_cleaner_checkpoint
 
 METADATA_LOG_ID: Final = 1
 IMAGE_KIND: Final = CheckpointKind.FOLD
@@ -182,10 +181,8 @@ class MetadataLog(RequestHandler):
         """The controller logic. It is created on first use, so a single broker need not import it."""
         controller = self._controller
         if controller is None:
-            from streamlog.broker.controller.controller import Controller
-
             assert self._config is not None
-            controller = Controller(self, self._config)
+            controller = Controller(self, self._config, self.clock)
             self._controller = controller
         return controller
 
@@ -212,7 +209,7 @@ class MetadataLog(RequestHandler):
         if turn.partition_drafts:
             return DEFER  # one decision per turn, so that the next one sees these records in the image
         if self._controller is not None and type(request) in _CLIENT_REQUESTS:
-            self._controller.check_controller(turn.now_ms)
+            self._controller.check_controller()
         if type(request) in _CHANGES_OF_TOPICS:
             topic_changes.check_topic_id(self.image, request.name, request.topic_id)
         match request:
@@ -329,8 +326,6 @@ class MetadataLog(RequestHandler):
         """Clear the ELRs of the topics whose `min.insync.replicas` the record changes (Kafka's ClearElrRecord)."""
         if self._controller is None:
             return ()
-        from streamlog.core.cluster.broker_states import clear_elrs
-
         if isinstance(record, TopicConfigChanged):
             topics = [self.image.topic(record.name)]
             before = topics[0].config
@@ -473,8 +468,6 @@ def replace_history(
     Replaying the log from the start still produces the same image. The first batch is kept because the
     cluster id is derived from it. Idempotent.
     """
-    from streamlog.storage.cleaner import CleanerCheckpoint, save_cleaner_checkpoint
-
     end_offset = state.log_end_offset
     last_offset, value = next(log.iterate_values(transaction, METADATA_LOG_ID))
     first = bytes(value)

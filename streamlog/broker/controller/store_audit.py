@@ -12,11 +12,9 @@ Two kinds of evidence are used:
 All snapshots must show the same instant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -29,11 +27,9 @@ from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.filesystem import DATA_FILE
 from streamlog.storage.keys import pack_key
 from streamlog.storage.stamps import NO_VERSION, Stamp, read_stamp, recorded_kind
-
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage
-    from streamlog.storage.directory import ClusterDirectory
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage
+lazy from streamlog.storage.directory import ClusterDirectory
+lazy from streamlog.storage.env_transactions import Snapshot
 
 NAMES_SHOWN_MAX: Final = 5
 

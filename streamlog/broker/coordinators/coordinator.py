@@ -21,12 +21,11 @@ turn's decisions are kept in a `ShardDraft` until they are committed.
 Source: Kafka CoordinatorRuntime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, count, islice
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from operator import attrgetter
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -39,9 +38,7 @@ from streamlog.broker.coordinators.coordinator_shard import (
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
 from streamlog.broker.partitions.checkpointing import save_fold
 from streamlog.broker.turns.barrier import without_turns
-from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, TransactionEnded
-from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import (
     CoordinatorLoadInProgressError,
     CoordinatorNotAvailableError,
@@ -51,12 +48,14 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.format.batch import seal_entries, seal_v2_columns
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.host import Answer
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Pending, Turn
+from streamlog.runtime.clock import connection_clock
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.coordinators.host import Answer
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.producer_states import observe_data
+lazy from streamlog.broker.turns.pending import Pending, Turn
+lazy from streamlog.core.coordinator_partition import coordinator_partition
+lazy from streamlog.core.replica.leadership import is_readable
 
 REPLICATED_WITHIN_MS: Final = 5_000
 """The time allowed for replicating a record before the client must retry (offsets.commit.timeout.ms)."""
@@ -72,11 +71,20 @@ class Coordinator:
     responses_await_replication: ClassVar[bool] = False
     """Whether responses that write nothing also wait for replication, since they reveal earlier writes."""
 
+    has_only_sessions: ClassVar[bool] = False
+    """Whether all deadlines of its machines concern connections, and therefore use `connection_clock`."""
+
     count: Callable[[ShardDraft], None] | None = None
     """A hook that updates the metrics after a turn's decisions are applied."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        self._clock = clock = connection_clock(broker.clock) if self.has_only_sessions else broker.clock
+        """The clock of the machines."""
+        self._time_of: Callable[[Turn], int] = (
+            attrgetter("now_ms") if clock is broker.clock else lambda _: clock.monotonic_ms()
+        )
+        """Returns the time of a turn on that clock."""
         self._shards: dict[int, CoordinatorShard] = {}
         """The loaded shards, by partition number."""
         self._leaving: dict[int, CoordinatorShard] = {}
@@ -163,7 +171,10 @@ class Coordinator:
 
     def next_deadline_ms(self) -> int | None:
         found = [shard.deadlines.next_ms for shard in list(self._shards.values())]
-        return min([due_ms for due_ms in found if due_ms is not None], default=None)
+        first_ms = min([due_ms for due_ms in found if due_ms is not None], default=None)
+        if first_ms is None or self._clock is self._broker.clock:
+            return first_ms
+        return first_ms - self._clock.monotonic_ms() + self._broker.clock.monotonic_ms()
 
     def check_readable(self, partition: Partition) -> None:
         """Raise CoordinatorLoadInProgressError if a new leader's high watermark is still stale (KIP-207)."""
@@ -226,7 +237,7 @@ class Coordinator:
             if not (leads or partition.serves):
                 raise not_coordinator(self.topic, partition)
             shard = CoordinatorShard(partition, self)
-            shard.replay(self._broker.environment, self._broker.clock.monotonic_ms())
+            shard.replay(self._broker.environment, self._clock.monotonic_ms())
             self.on_loaded(shard)
             self._shards[partition.number] = shard
             if len(shard.deadlines):
@@ -274,7 +285,7 @@ class Coordinator:
 
     def decide_event(self, turn: Turn, staged: MachineDraft, pending: Pending, event: Any) -> object:
         """Have the machine handle an event, and stage the decision. May return DEFER."""
-        decision = staged.machine.handle(self.with_token(pending, event), turn.now_ms, turn.wall_ms)
+        decision = staged.machine.handle(self.with_token(pending, event), self._time_of(turn), turn.wall_ms)
         self.stage(turn, staged, decision, pending)
         return None
 
@@ -333,7 +344,7 @@ class Coordinator:
         Raises the machine's error if it rejects the event.
         """
         staged = self.staged(turn, name)
-        decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
+        decision = staged.machine.handle(event, self._time_of(turn), turn.wall_ms)
         for _, answer in decision.replies:
             if isinstance(answer, StreamlogError):
                 raise answer
@@ -416,8 +427,6 @@ class Coordinator:
         if producer is None:
             partition.draft(turn).append(turn, seal_entries(keys, values, turn.wall_ms))
         else:
-            from streamlog.broker.partitions.producer_states import observe_data
-
             # The coordinator writes on the client's behalf, so, as in Kafka, sequences are not checked.
             batch = seal_v2_columns(
                 keys,
@@ -459,7 +468,7 @@ class Coordinator:
         Decisions without records go first, so that a full disk cannot block them. The others follow in the
         next tick.
         """
-        now_ms = turn.now_ms
+        now_ms = self._time_of(turn)
         shards = self._shards.values()
         due = [
             shard for shard in shards if (due_ms := shard.deadlines.next_ms) is not None and due_ms <= now_ms
@@ -474,7 +483,7 @@ class Coordinator:
             ):
                 self.stage(turn, staged, staged.machine.handle(late, now_ms, turn.wall_ms), None)
         else:
-            found = list(islice(self._decided(turn, due), self.due_per_turn_max))
+            found = list(islice(self._decided(turn, due, now_ms), self.due_per_turn_max))
             for staged, decision in [entry for entry in found if not entry[1].records] or found:
                 self.stage_due(turn, staged, decision)
         for shard in self._shards.values() if late is not None else due:
@@ -485,11 +494,11 @@ class Coordinator:
         self.stage(turn, staged, decision, None)
 
     def _decided(
-        self, turn: Turn, due: list[CoordinatorShard]
+        self, turn: Turn, due: list[CoordinatorShard], now_ms: int
     ) -> Iterator[tuple[MachineDraft, Decision[Any]]]:
         """Yield the non-empty decisions of the machines whose deadlines have passed."""
-        for staged in self._may_decide(turn, [(shard, shard.deadlines.due(turn.now_ms)) for shard in due]):
-            decision = staged.machine.on_deadline(turn.now_ms, turn.wall_ms)
+        for staged in self._may_decide(turn, [(shard, shard.deadlines.due(now_ms)) for shard in due]):
+            decision = staged.machine.on_deadline(now_ms, turn.wall_ms)
             if not decision.is_empty:
                 yield staged, decision
 

@@ -18,10 +18,8 @@ Invariants:
 Sources: Kafka CoordinatorShard, SnapshottableCoordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -29,16 +27,13 @@ from streamlog.broker.coordinators.deadlines import Deadlines
 from streamlog.broker.partitions.log_fold import LogFold
 from streamlog.broker.turns.watching import Watched
 from streamlog.storage.fold_checkpoints import load_fold
+lazy from streamlog.broker.coordinators.host import Answer
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.core.machine import Decision
+lazy from streamlog.errors import StreamlogError
+lazy from streamlog.storage.env import Environment
 
-if TYPE_CHECKING:
-    from streamlog.broker.coordinators.host import Answer
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.core.machine import Decision
-    from streamlog.errors import StreamlogError
-    from streamlog.storage.env import Environment
-
-AnswerT = TypeVar("AnswerT")
 CHECKPOINT_EVERY_RECORDS: Final = 4096
 
 
@@ -164,7 +159,7 @@ class HostedMachine(Watched):
             kept.append((end_offset, self.machine.fork()))
         self._unreplicated = kept
 
-    def replicated(self, question: Callable[[Any], AnswerT]) -> AnswerT:
+    def replicated[AnswerT](self, question: Callable[[Any], AnswerT]) -> AnswerT:
         """Call `question` with the machine's latest replicated state. Safe to call from any thread."""
         # Read the high watermark first. The result may then miss a change that is replicated in the meantime,
         # but it never includes one that could be rolled back.
@@ -184,7 +179,7 @@ class MachineDraft(msgspec.Struct, eq=False):
     """The machine as it was before the turn."""
     machine: Any
     """The machine with this turn's decisions applied, which handles the next event."""
-    decisions: list[Decision[Any]] = []
+    decisions: "list[Decision[Any]]" = []
     applied_count: int = 0
     postponed: list[Any] = []
     """Events that were validated but not staged yet. They are staged before the next event or write."""
@@ -208,7 +203,7 @@ class ShardDraft(msgspec.Struct, eq=False):
     """The number of records written."""
     unreplicated_end: int = -1
     """The end offset of the written records if they must be replicated to take effect, or -1."""
-    waiting: dict[int, Pending] = {}
+    waiting: "dict[int, Pending]" = {}
     answered: list[int] = []
 
     def staged(self, hosted: HostedMachine) -> MachineDraft:

@@ -5,8 +5,6 @@ constantly, and usually to a later time. An entry is therefore left in place, an
 current deadline when the entry comes due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from heapq import heappop, heappush
 from typing import Any, Final, Protocol

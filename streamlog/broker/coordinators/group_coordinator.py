@@ -8,11 +8,9 @@ partitions exist, handling deleted topics, dropping unused groups, and lookups f
 Sources: Kafka GroupCoordinatorService, GroupCoordinatorShard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -31,10 +29,9 @@ from streamlog.core.group.group_state import GroupLimits, State
 from streamlog.core.machine import IMMEDIATE_TOKEN, Decision
 from streamlog.errors import InvalidProducerEpochError, StreamlogError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.producer_states import check_verified, state_of
 
 MEMBER_NAME_CHARACTERS_MAX: Final = 1_000
 
@@ -43,6 +40,7 @@ class GroupCoordinator(Coordinator):
     """The groups that one broker coordinates. Everything except lookups runs inside the broker's turn."""
 
     topic = CONSUMER_OFFSETS_TOPIC
+    has_only_sessions = True
 
     def __init__(self, broker: Broker) -> None:
         super().__init__(broker)
@@ -170,7 +168,7 @@ class GroupCoordinator(Coordinator):
             event = self.with_token(pending, event, topics=self._broker.metadata.image.topics)
         else:
             event = self.with_token(pending, event)
-        decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
+        decision = staged.machine.handle(event, self._time_of(turn), turn.wall_ms)
         if type(event) is events.Heartbeat and event.awaits_replication:
             decision = msgspec.structs.replace(decision, awaits_replication=True)
         if unknown:
@@ -243,9 +241,8 @@ class GroupCoordinator(Coordinator):
     # -- loading ---------------------------------------------------------------------------------------------
 
     def on_loaded(self, shard: CoordinatorShard) -> None:
-        clock = self._broker.runtime.clock
-        now_ms = clock.monotonic_ms()
-        wall_ms = clock.wall_ms()
+        now_ms = self._clock.monotonic_ms()
+        wall_ms = self._broker.clock.wall_ms()
         topics = self._broker.metadata.image.topics
         topic_ids = {name: image.topic_id for name, image in topics.copy().items()}
         for hosted in shard.machines.values():
@@ -266,8 +263,6 @@ class GroupCoordinator(Coordinator):
 
 def _check_epoch(turn: Turn, partition: Partition, event: events.TxnOffsetCommit) -> None:
     """Raise InvalidProducerEpochError or InvalidTxnStateError if the commit's transaction has ended."""
-    from streamlog.broker.partitions.producer_states import check_verified, state_of
-
     known = state_of(turn, partition, event.producer_id)
     if known is not None and known.producer_epoch > event.producer_epoch:
         raise InvalidProducerEpochError(

@@ -9,10 +9,8 @@ application without groups never loads the group coordinator.
 Source: Kafka CoordinatorRuntime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from streamlog.broker.requests.api import GroupRequest, ShareRequest, TransactionRequest
 from streamlog.core.cluster.cluster_image import (
@@ -21,17 +19,16 @@ from streamlog.core.cluster.cluster_image import (
     TRANSACTION_STATE_TOPIC,
 )
 from streamlog.errors import StreamlogError
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.coordinators.coordinator import Coordinator
+lazy from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
+lazy from streamlog.broker.coordinators.share_coordinator import ShareCoordinator
+lazy from streamlog.broker.coordinators.transaction_coordinator import TransactionCoordinator
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.pending import Pending, Turn
+lazy from streamlog.config import ClusterConfig
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.coordinator import Coordinator
-    from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
-    from streamlog.broker.coordinators.transaction_coordinator import TransactionCoordinator
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Pending, Turn
-    from streamlog.config import ClusterConfig
-
-Answer = Callable[["Pending", object, "BaseException | None"], None]
+type Answer = Callable[["Pending", object, "BaseException | None"], None]
 
 
 class Registration(NamedTuple):
@@ -39,8 +36,8 @@ class Registration(NamedTuple):
 
     topic: str
     """The internal topic that stores the coordinator's state."""
-    make: Callable[[Broker], Coordinator]
-    partitions: Callable[[ClusterConfig], int] = lambda config: config.num_partitions
+    make: "Callable[[Broker], Coordinator]"
+    partitions: "Callable[[ClusterConfig], int]" = lambda config: config.num_partitions
     """A function that returns the number of partitions to create the topic with."""
     key: str = "name"
     """The error attribute that holds the name of the group or transaction, such as "group_id"."""
@@ -49,20 +46,14 @@ class Registration(NamedTuple):
 
 
 def _groups(broker: Broker) -> Coordinator:
-    from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
-
     return GroupCoordinator(broker)
 
 
 def _transactions(broker: Broker) -> Coordinator:
-    from streamlog.broker.coordinators.transaction_coordinator import TransactionCoordinator
-
     return TransactionCoordinator(broker)
 
 
 def _share_groups(broker: Broker) -> Coordinator:
-    from streamlog.broker.coordinators.share_coordinator import ShareCoordinator
-
     return ShareCoordinator(broker)
 
 
@@ -93,6 +84,8 @@ class CoordinatorHost:
         self._broker = broker
         self._created: dict[type, Coordinator] = {}
         self._lock = broker.runtime.turn_lock()
+        self.has_parked_fetches = False
+        """Whether share fetches are waiting for records, so that each turn must call `shares.decide_waiting`."""
 
     def __repr__(self) -> str:
         return f"CoordinatorHost({', '.join(coordinator.topic for coordinator in self.made())})"
@@ -128,6 +121,10 @@ class CoordinatorHost:
     @property
     def transactions(self) -> TransactionCoordinator:
         return cast("TransactionCoordinator", self.of(TransactionRequest))
+
+    @property
+    def shares(self) -> ShareCoordinator:
+        return cast("ShareCoordinator", self.of(ShareRequest))
 
     # -- inside the turn -------------------------------------------------------------------------------------
 

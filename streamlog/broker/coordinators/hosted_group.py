@@ -4,16 +4,10 @@ In-process members read the group's state from `view`, without sending a request
 notified when the group's state or generation changes.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.coordinators.coordinator_shard import CoordinatorShard, HostedMachine
 from streamlog.core.group.group_state import State
-
-if TYPE_CHECKING:
-    from streamlog.core.group.group_machine import GroupMachine
-    from streamlog.core.group.group_state import GroupState, GroupView
+lazy from streamlog.core.group.group_machine import GroupMachine
+lazy from streamlog.core.group.group_state import GroupState, GroupView
 
 
 class HostedGroup(HostedMachine):

@@ -16,13 +16,10 @@ Invariants:
 Source: Kafka TransactionMarkerChannelManager.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests.api import MarkersWritten, TransactionRequest, WriteMarkers
 from streamlog.broker.turns.pending import Pending, Turn
-from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.core.transaction.transaction import State, TransactionState
 from streamlog.errors import (
     InvalidProducerEpochError,
@@ -30,12 +27,11 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.replication.transport import Transport
-    from streamlog.broker.requests.api import Produced
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.replication.transport import Transport
+lazy from streamlog.broker.requests.api import Produced
+lazy from streamlog.core.replica.leadership import effective_min_isr
 
 MARKERS_RESEND_MS: Final = 500
 """The interval at which unconfirmed markers are resent, to the partition's current leader."""

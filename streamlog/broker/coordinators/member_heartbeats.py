@@ -3,18 +3,11 @@
 Source: Kafka HeartbeatThread. Kafka has one per consumer, and streamlog has one per cluster.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime, Service
-
-if TYPE_CHECKING:
-    from typing import Protocol
-else:
-    Protocol = object  # real protocols slow down the import, and isinstance is never used with these
 
 
 class Member(Protocol):

@@ -8,10 +8,7 @@ Transactional offsets carry the producer's id and epoch, and take effect with it
 Sources: Kafka GroupCoordinatorShard.commitTransactionalOffset, KafkaApis.handleOffsetCommitRequest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -22,11 +19,9 @@ from streamlog.errors import (
     UnstableOffsetCommitError,
 )
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.group.group_events import OffsetCommit
-    from streamlog.core.group.group_machine import GroupMachine
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.group.group_events import OffsetCommit
+lazy from streamlog.core.group.group_machine import GroupMachine
 
 
 def transactional(commit: OffsetCommit, producer_id: int, producer_epoch: int) -> TxnOffsetCommit:

@@ -5,14 +5,11 @@ only this history shows `testing.settle` that work remains. It is kept in memory
 process and the clients of its listeners. Any thread may use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 GROUPS_MAX: Final = 1_000
 

@@ -15,29 +15,18 @@ A transaction left open by a process that died blocks read_committed consumers. 
 Sources: Kafka TransactionCoordinator, TransactionStateManager.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.broker.coordinators.coordinator import Coordinator
 from streamlog.broker.coordinators.marker_sender import DecidedTransaction, MarkerSender
-from streamlog.broker.partitions.transaction_markers import append_marker
 from streamlog.broker.requests.api import GroupRequest, TransactionRequest
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
-from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.transaction import transaction as rules
 from streamlog.core.transaction.transaction import State, TransactionState
-from streamlog.core.transaction.transaction_events import (
-    AddPartitions,
-    EndTxn,
-    ExpireTransactionalId,
-    InitProducerId,
-    MarkersWritten,
-)
 from streamlog.core.transaction.transaction_machine import TransactionMachine
 from streamlog.errors import (
     ConcurrentTransactionsError,
@@ -50,17 +39,24 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.format.batch import ControlType, control_batch
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.coordinators.coordinator_shard import (
-        CoordinatorShard,
-        HostedMachine,
-        MachineDraft,
-        ShardDraft,
-    )
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.core.machine import Decision
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.coordinators.coordinator_shard import (
+    CoordinatorShard,
+    HostedMachine,
+    MachineDraft,
+    ShardDraft,
+)
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.transaction_markers import append_marker
+lazy from streamlog.core.coordinator_partition import coordinator_partition
+lazy from streamlog.core.machine import Decision
+lazy from streamlog.core.transaction.transaction_events import (
+    AddPartitions,
+    EndTxn,
+    ExpireTransactionalId,
+    InitProducerId,
+    MarkersWritten,
+)
 
 EXPIRED_PER_CHECK_MAX: Final = 1_000
 ABORT_RETRY_MS: Final = 10_000

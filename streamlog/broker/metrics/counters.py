@@ -4,10 +4,8 @@ Each event costs one addition. Counting never fails a turn and never causes a wr
 counters when a snapshot of the metrics is taken; see `cluster.metrics`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.requests.api import CoordinatorRequest, Produce
 from streamlog.core.cluster.cluster_image import (
@@ -15,16 +13,15 @@ from streamlog.core.cluster.cluster_image import (
     ControllerElected,
     PartitionImage,
     PartitionsChanged,
+    is_own_topic,
 )
 from streamlog.errors import RecordTooLargeError
 from streamlog.errors.wording import plural
 from streamlog.metrics import Histogram, Meter, Reading, Timer, WindowedRate
-
-if TYPE_CHECKING:
-    from streamlog.broker.metrics.events import IsUnclean
-    from streamlog.broker.turns.turn import Pending, Turn
-    from streamlog.runtime.activity import EventLog
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.broker.metrics.events import IsUnclean
+lazy from streamlog.broker.turns.turn import Pending, Turn
+lazy from streamlog.runtime.activity import EventLog
+lazy from streamlog.runtime.clock import Clock
 
 REQUEST: Final = "kafka.network:type=RequestMetrics,name="
 GROUPS: Final = "kafka.server:type=group-coordinator-metrics"
@@ -32,6 +29,7 @@ GROUPS: Final = "kafka.server:type=group-coordinator-metrics"
 _KAFKA_NAMES: Final = {
     # Request class name -> Kafka's request name. Requests that are not listed have no Kafka equivalent.
     "Produce": "Produce",
+    "Commit": "Produce",
     "DeleteRecords": "DeleteRecords",
     "CreateTopic": "CreateTopics",
     "DeleteTopic": "DeleteTopics",
@@ -253,7 +251,11 @@ class ControllerCounts:
             elif isinstance(record, PartitionsChanged):
                 for change in record.changes:
                     topic = image.topics.get(change.name)
-                    if topic is not None and change.number < len(topic.partitions):
+                    if (
+                        topic is not None
+                        and change.number < len(topic.partitions)
+                        and not is_own_topic(topic.name)
+                    ):
                         elected |= self._elected(
                             topic.partitions[change.number], change.partition, is_unclean
                         )

@@ -3,17 +3,13 @@
 One decision can change thousands of partitions, so its changes are grouped into one event per broker and kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.core.cluster import cluster_image
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import ClusterImage, PartitionChange
-    from streamlog.runtime.activity import EventLog
+lazy from streamlog.core.cluster.cluster_image import ClusterImage, PartitionChange
+lazy from streamlog.runtime.activity import EventLog
 
 NAMES_MAX: Final = 3
 _ELECTED: Final = "broker {broker} became the leader of {partitions}"
@@ -22,7 +18,7 @@ _OFFLINE: Final = "no leader is available for {partitions}"
 _JOINED: Final = "broker {broker} joined the ISR of {partitions}"
 _LEFT: Final = "broker {broker} left the ISR of {partitions}"
 
-IsUnclean = Callable[[cluster_image.PartitionImage, int], bool]
+type IsUnclean = Callable[[cluster_image.PartitionImage, int], bool]
 """Tells from a partition and its new leader whether that election may lose committed records."""
 
 

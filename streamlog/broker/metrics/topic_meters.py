@@ -1,9 +1,6 @@
 """Per-topic traffic counters, equivalent to Kafka's BrokerTopicMetrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from streamlog.errors import (
     InvalidRecordError,
@@ -13,9 +10,7 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.metrics import Meter
-
-if TYPE_CHECKING:
-    from streamlog.broker.metrics.counters import RequestTimes
+lazy from streamlog.broker.metrics.counters import RequestTimes
 
 
 class TopicMeters:

@@ -13,10 +13,8 @@ Invariants:
  2. A checkpoint at offset n reflects exactly the records below n.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -26,13 +24,11 @@ from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.core.cluster.cluster_image import ClusterImage
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.storage.fold_checkpoints import load_fold, plan_fold, split, stale_pieces
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.controller.metadata import MetadataLog
-    from streamlog.broker.turns.turn import RequestHandler
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.storage.env import Environment
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.controller.metadata import MetadataLog
+lazy from streamlog.broker.turns.turn import RequestHandler
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.storage.env import Environment
 
 SLICE_BYTES: Final = 32 * 1024
 PAUSE_MS: Final = 1

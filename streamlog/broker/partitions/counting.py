@@ -1,18 +1,14 @@
 """Count a partition's records, which may be fewer than its offsets because of markers and compaction."""
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.format.batch_header import CONTROL, HEADER_BYTES, unpack_header
 from streamlog.storage import log
 from streamlog.storage.cleaner import load_cleaner_checkpoint
 from streamlog.storage.keys import BATCH_START
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.partitions.reading import LogReader
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.reading import LogReader
 
 _BATCHES_MAX: Final = 20_000
 """The most batches to read per snapshot. An open snapshot keeps freed pages from being reused."""

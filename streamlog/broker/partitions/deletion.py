@@ -19,10 +19,8 @@ Invariants:
     partition is assigned to this broker again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.partitions.maintenance import DropLogs
 from streamlog.broker.partitions.partition import Partition
@@ -32,12 +30,12 @@ from streamlog.errors import StorageError
 from streamlog.storage import log
 from streamlog.storage.key_entries import INDEXED_SLICE_BYTES, LOOKUP_INDEX
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID, pack_key
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.storage.env import Environment
-    from streamlog.storage.env_transactions import Snapshot, WriteTransaction
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.storage import retention
+lazy from streamlog.storage.aborted import delete_aborted
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 
 _NOTHING: Final = pack_key(ENVIRONMENT_LOG_ID, 0)
 """A dummy key that is written and deleted in the same transaction, to force a commit."""
@@ -177,8 +175,6 @@ class Deletions:
         Only batches below the previously published start offset are deleted. Those that fall below the new
         start offset are deleted by a later turn.
         """
-        from streamlog.storage import retention
-
         transaction = self._broker.transaction(turn)
         partition = draft.partition
         cut = log.delete_head(transaction, partition.log_id, partition.state.log_start_offset, SLICE_BYTES)
@@ -239,6 +235,4 @@ def _deletable_logs(snapshot: Snapshot, log_ids: list[int], assigned: set[int]) 
 def _delete_old_aborted(transaction: WriteTransaction, partition: Partition) -> None:
     """Delete the aborted-transaction entries below the published log start offset."""
     if partition.producers is not None:
-        from streamlog.storage.aborted import delete_aborted
-
         delete_aborted(transaction, partition.log_id, 0, partition.state.log_start_offset)

@@ -10,36 +10,31 @@ Invariants:
  2. A draft holds new values rather than deltas, so applying it is idempotent.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from streamlog.core.replica.leader_epochs import EpochHistory
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.storage import log
 from streamlog.storage.key_entries import EVENT_INDEX, LOOKUP_INDEX
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Turn
-    from streamlog.core.replica.leadership import Leadership
-    from streamlog.core.transaction.producer_state import ProducerState
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.producer_states import save_producers
+lazy from streamlog.broker.turns.pending import Turn
+lazy from streamlog.core.replica.leadership import Leadership
+lazy from streamlog.core.transaction.producer_state import ProducerState
+lazy from streamlog.format.batch import Batch
 
 
 class PartitionDraft(msgspec.Struct, eq=False):
     """A partition as it will be once the turn is committed."""
 
-    partition: Partition
+    partition: "Partition"
     before: ReplicaState
     state: ReplicaState
     has_one_replica: bool
     """Whether the partition has one replica and this turn has not changed its leadership."""
-    leadership: Leadership | None
+    leadership: "Leadership | None"
     epochs: EpochHistory
-    producers: dict[int, ProducerState | None] = {}
+    producers: "dict[int, ProducerState | None]" = {}
     """The producer states that this turn changed, by producer id. None removes the producer."""
     ended: list[tuple[int, int]] = []
     """The transactions that this turn ended, as (first offset, offset after the marker)."""
@@ -116,8 +111,6 @@ class PartitionDraft(msgspec.Struct, eq=False):
             table.unsaved_batches < table.unsaved_min or not table.is_due
         ) and state.log_start_offset <= table.saved_offset:
             return
-        from streamlog.broker.partitions.producer_states import save_producers
-
         save_producers(transaction, turn, self, broker.config.producer_id_expiration_ms)
 
     def apply(self, turn: Turn) -> None:

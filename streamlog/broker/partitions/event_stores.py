@@ -1,17 +1,14 @@
-"""A leader's decision on the conditional batches of event stores. `key_indexes` maintains the index that it reads.
+"""A leader's check of the versions that an append to an event store expects. It reads `key_indexes`.
 
 The leader compares versions with its whole log, including the records that are not replicated yet and those of
 the same turn. It rejects a batch for a key that has records in an open transaction, because those could later
 appear in the middle of the key's history.
 """
 
-from __future__ import annotations
-
-from functools import cache
-from typing import TYPE_CHECKING
+from functools import partial
 
 from streamlog.broker.partitions.key_indexes import readable_error
-from streamlog.broker.requests.conditional_batches import conditions_of, expects_versions, version_after
+from streamlog.broker.requests.event_keys import version_after
 from streamlog.errors import (
     ConcurrentTransactionsError,
     OffsetNotAvailableError,
@@ -19,44 +16,48 @@ from streamlog.errors import (
     VersionConflictError,
 )
 from streamlog.storage.key_entries import EVENT_INDEX, UNREADABLE
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.turns.pending import Turn
-    from streamlog.format.batch import Batch
-    from streamlog.storage.key_reading import KeyReader
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.requests.commits import ExpectedVersion
+lazy from streamlog.broker.turns.pending import Turn
+lazy from streamlog.storage.key_reading import KeyReader
 
 
-def append_rejection(turn: Turn, draft: PartitionDraft, batch: Batch) -> StreamlogError | None:
-    """Return the error for a conditional batch, or None if it may be appended. Raises StorageError."""
+def append_rejection(
+    turn: Turn, draft: PartitionDraft, versions: list[ExpectedVersion]
+) -> StreamlogError | None:
+    """Return the error for an append, or None if its events may be stored. Raises StorageError."""
     partition = draft.partition
     state = draft.state
     where = {"topic": partition.topic, "partition": partition.number}
     if not partition.config.event_store:  # a client can see the topic's change just before this broker
         return OffsetNotAvailableError(f"topic {partition.topic!r} is not an event store", **where)
     stable_offset = _stable_offset(draft)
-    if not expects_versions(batch) and stable_offset == state.log_end_offset:
+    if len(versions) == 1 and versions[0][1] is None and stable_offset == state.log_end_offset:
         return None
-    if (reason := partition.home.key_indexes.extend(turn, draft, EVENT_INDEX)) is not None:
-        return reason
-    reader = _reader_class()(
-        partition.home.transaction(turn), partition.log_id, partition.topic, partition.number
+    new_reader = partial(
+        KeyReader, partition.home.transaction(turn), partition.log_id, partition.topic, partition.number
     )
+    reader = new_reader()
+    if reader.indexed_end < state.log_end_offset:
+        if (reason := partition.home.key_indexes.extend(turn, draft, EVENT_INDEX)) is not None:
+            return reason
+        reader = new_reader()
     try:
-        conditions = conditions_of(batch)
         latest = [
             reader.last(key, state.log_start_offset, stable_offset, state.log_end_offset)
-            for key, _ in conditions
+            for key, _ in versions
         ]
     except UNREADABLE as error:
         return readable_error(partition, error)
+    has_open_transaction = False
     for index, (last, is_open) in enumerate(latest):
+        has_open_transaction |= is_open
         actual = version_after(last)
-        expected = conditions[index][1]
+        expected = versions[index][1]
         if expected is not None and (actual > expected or (actual < expected and not is_open)):
             message = f"expected version {expected}, not {actual}"
             return VersionConflictError(message, actual=actual, condition=index, **where)
-    if any(is_open for _, is_open in latest):
+    if has_open_transaction:
         return ConcurrentTransactionsError(
             f"a transaction that is still open has written to the same key in {partition.name}", **where
         )
@@ -73,11 +74,3 @@ def _stable_offset(draft: PartitionDraft) -> int:
         if producer is not None and 0 <= producer.open_offset < offset:
             offset = producer.open_offset
     return offset
-
-
-@cache
-def _reader_class() -> type[KeyReader]:
-    """Import the reader on first use, since most programs have no event store. An `import` takes 3 us."""
-    from streamlog.storage.key_reading import KeyReader
-
-    return KeyReader

@@ -14,22 +14,18 @@ Source: Kafka `UnifiedLog.append` (flush.messages counts records since the log's
 `LogManager.flushDirtyLogs`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
+from streamlog.broker.requests.commits import Commit
 from streamlog.broker.turns.turn import Turn
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import INT64_MAX
 from streamlog.errors import StorageError, StreamlogError
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.metrics import Timer
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.metrics import Timer
 
 
 class Flushing:
@@ -125,3 +121,10 @@ def _fail_unsynced(turn: Turn, keys: set[tuple[str, int]], error: StorageError) 
                 for entry, result in zip(pending.request.entries, results, strict=True)
             ]
             turn.replies[index] = (pending, updated, None)
+        elif (
+            type(pending.request) is Commit
+            and failure is None
+            and any(entry[:2] in keys for entry in pending.request.entries)
+            and results[0].error is None
+        ):
+            turn.replies[index] = (pending, [api.Produced(-1, -1, -1, error)], None)

@@ -8,11 +8,9 @@ The store alone shows which work is left, so a crash loses none. `storage.key_in
 most programs have no index.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 from types import ModuleType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -21,14 +19,13 @@ from streamlog.core.cluster.topic_changes import is_indexed
 from streamlog.errors import CorruptRecordError, OffsetNotAvailableError, StreamlogError
 from streamlog.storage import log
 from streamlog.storage.key_entries import EVENT_INDEX, LOOKUP_INDEX, UNREADABLE, KeyIndex
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Pending, Turn
-    from streamlog.config import TopicConfig
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.pending import Pending, Turn
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.storage import key_index
 
 SLICE_PAUSE_MS: Final = 1
 
@@ -36,7 +33,7 @@ SLICE_PAUSE_MS: Final = 1
 class RebuildKeyIndex(msgspec.Struct, frozen=True):
     """A request for one step of rebuilding a replica's index. The reply is whether its phase is complete."""
 
-    partition: Partition
+    partition: "Partition"
     index: KeyIndex
     is_clearing: bool
     """Whether to remove entries, which is the first phase, or to add them."""
@@ -195,6 +192,4 @@ def readable_error(partition: Partition, error: StreamlogError) -> StreamlogErro
 @cache
 def _storage() -> ModuleType:
     """Import the storage module. Cached, because an `import` takes 3 us."""
-    from streamlog.storage import key_index
-
     return key_index

@@ -5,16 +5,11 @@ options and roles from one log, in order. Here they reach a broker as separate r
 that order. Neither applies without eligible leader replicas, where no election depends on the minimum.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
-if TYPE_CHECKING:
-    from streamlog.config import TopicConfig
-    from streamlog.core.cluster.cluster_image import PartitionImage
-    from streamlog.core.replica.leadership import Leadership
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.core.cluster.cluster_image import PartitionImage
+lazy from streamlog.core.replica.leadership import Leadership
 
 
 def config_to_apply(

@@ -11,20 +11,16 @@ Invariant: `latest` reflects exactly the committed records below `offset`, unles
 used to skip some.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from streamlog.core.group.held_records import HeldRecords, committed_records
 from streamlog.storage import log
 from streamlog.storage.fold_checkpoints import PIECE_BYTES_MAX
-
-if TYPE_CHECKING:
-    from streamlog.storage.env import Environment
-    from streamlog.storage.log import Reader
+lazy from streamlog.core.group.held_records import HeldRecords, committed_records
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.log import Reader
 
 PIECE_KEYS_MAX: Final = 2048
 READ_BYTES: Final = 4 * 1024 * 1024

@@ -9,10 +9,7 @@ Requests are handled in a turn: one round of the broker's request processing, wi
 Source: Kafka `Partition.deleteRecordsOnLeader`, `UnifiedLog.truncateTo`, `Cleaner.cleanSegments`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,19 +17,19 @@ from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import DEFER, Pending, Turn
 from streamlog.core.cluster.cluster_image import TopicImage
-from streamlog.core.replica.leadership import low_watermark
 from streamlog.core.replica.replica import delete_records_target, head_deleted, recoded, truncated
 from streamlog.errors import PolicyViolationError, StorageError
 from streamlog.storage import log
 from streamlog.storage.checkpoints import put_compacted_end
 from streamlog.storage.keys import checkpoint_key
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.config import ClusterConfig
-    from streamlog.storage import cleaner
-    from streamlog.storage.env_transactions import WriteTransaction
-    from streamlog.storage.fold_checkpoints import Entry
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.producer_states import stage_cut
+lazy from streamlog.broker.partitions.transaction_markers import write_markers
+lazy from streamlog.config import ClusterConfig
+lazy from streamlog.core.replica.leadership import low_watermark
+lazy from streamlog.storage import cleaner
+lazy from streamlog.storage.env_transactions import WriteTransaction
+lazy from streamlog.storage.fold_checkpoints import Entry
 
 
 class DropTopic(msgspec.Struct, frozen=True):
@@ -50,7 +47,7 @@ class RefreshTopic(msgspec.Struct, frozen=True):
 class ApplyConfig(msgspec.Struct, frozen=True):
     """A request to apply the broker's changed options, including the defaults that topics inherit."""
 
-    config: ClusterConfig
+    config: "ClusterConfig"
 
 
 class MoveHighWatermarks(msgspec.Struct, frozen=True):
@@ -88,7 +85,7 @@ class SwapCompacted(msgspec.Struct, frozen=True):
 
     partition: Partition
     truncations: int
-    plan: cleaner.CompactionPlan
+    plan: "cleaner.CompactionPlan"
 
 
 class PutCheckpoints(msgspec.Struct, frozen=True):
@@ -102,7 +99,7 @@ class PutCheckpoints(msgspec.Struct, frozen=True):
     """
 
     log_id: int
-    entries: tuple[Entry, ...]
+    entries: "tuple[Entry, ...]"
     is_current: Callable[[], bool]
 
     def put_into(self, transaction: WriteTransaction) -> None:
@@ -118,7 +115,7 @@ class SaveCleanerCheckpoint(msgspec.Struct, frozen=True):
 
     partition: Partition
     truncations: int
-    checkpoint: cleaner.CleanerCheckpoint
+    checkpoint: "cleaner.CleanerCheckpoint"
 
 
 def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> object:
@@ -127,8 +124,6 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> obj
         case api.DeleteRecords():
             _delete_records(broker, turn, pending, request)
         case api.WriteMarkers():
-            from streamlog.broker.partitions.transaction_markers import write_markers
-
             write_markers(broker, turn, pending, request)
         case RaiseLogStart():
             partition = request.partition
@@ -153,8 +148,6 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: object) -> obj
             # If this turn truncates the log, `truncations` increases only when the turn is applied.
             is_current = partition.truncations == request.truncations and not partition.is_cutting
             if partition.view is not None and is_current:
-                from streamlog.storage import cleaner
-
                 cleaner.save_cleaner_checkpoint(
                     broker.transaction(turn, True), partition.log_id, request.checkpoint
                 )
@@ -234,8 +227,6 @@ def _truncate(broker: Broker, turn: Turn, pending: Pending, request: api.Truncat
     cut = log.truncate_tail(broker.transaction(turn, reclaiming=True), partition.log_id, request.from_offset)
     if cut.batches:
         partition.is_cutting = True
-        from streamlog.broker.partitions.producer_states import stage_cut
-
         draft.state = truncated(
             state, max(cut.log_end_offset, state.log_start_offset), cut.bytes, cut.max_timestamp
         )
@@ -253,8 +244,6 @@ def _decide_swap(broker: Broker, turn: Turn, pending: Pending, request: SwapComp
     if partition.view is None or partition.truncations != request.truncations:
         turn.reply(pending, None)
         return None
-    from streamlog.storage import cleaner
-
     change = cleaner.apply_compaction(
         broker.transaction(turn, reclaiming=True), partition.log_id, request.plan
     )

@@ -1,7 +1,5 @@
 """Warn of a topic that can never have as many in-sync replicas as it requires."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Protocol

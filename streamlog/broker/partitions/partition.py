@@ -10,22 +10,16 @@ Invariants:
  2. The checkpoint in the store was written in the same transaction as the batches it covers.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 import msgspec
 
-from streamlog.broker.partitions.drafts import PartitionDraft
-from streamlog.broker.partitions.real_time import accepted_real_ms
-from streamlog.broker.requests.conditional_batches import CONDITIONAL, is_misplaced
 from streamlog.broker.turns.watching import Watched
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import INT64_MAX
 from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
 from streamlog.core.replica.leader_epochs import EpochEntry, EpochHistory
 from streamlog.core.replica.replica import ReplicaState
-from streamlog.core.replica.timestamps import timestamp_rejection_reason
 from streamlog.errors import (
     CorruptRecordError,
     CorruptStoreError,
@@ -37,20 +31,23 @@ from streamlog.errors import (
 from streamlog.format.batch import Batch
 from streamlog.format.batch_header import CODEC_MASK, CONTROL, NO_TIMESTAMP
 from streamlog.format.compression import CODECS
-from streamlog.format.resent_headers import is_copy_for_group
 from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.keys import CheckpointKind
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.metrics.topic_meters import TopicMeters
-    from streamlog.broker.partitions.producer_states import ProducerTable
-    from streamlog.broker.requests.replica_requests import FetchPosition
-    from streamlog.broker.turns.pending import Turn
-    from streamlog.core.replica.leadership import Leadership
-
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.metrics.topic_meters import TopicMeters
+lazy from streamlog.broker.partitions import producer_states
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.partitions.producer_states import ProducerTable, intact_headers
+lazy from streamlog.broker.partitions.real_time import accepted_real_ms
+lazy from streamlog.broker.requests.event_keys import is_misplaced
+lazy from streamlog.broker.requests.replica_requests import FetchPosition
+lazy from streamlog.broker.turns.pending import Turn
+lazy from streamlog.core.replica.leadership import Leadership
+lazy from streamlog.core.replica.timestamps import timestamp_rejection_reason
+lazy from streamlog.format.resent_headers import is_copy_for_group
+lazy from streamlog.storage.verification import rebuild_checkpoint
 
 NO_EPOCHS: Final = EpochHistory()
 _encode_epochs = msgspec.msgpack.Encoder().encode
@@ -160,7 +157,7 @@ class Partition(Watched):
             and config.message_timestamp_before_max_ms == INT64_MAX
         )
         # Whether the above holds and an append cannot trigger retention, a flush or indexing.
-        # `direct_writes` requires this.
+        # `direct_writes` requires this. The share coordinator clears it while a fetch waits for the partition.
         self.takes_all = (
             self.is_plain
             and config.retention_bytes < 0
@@ -207,11 +204,12 @@ class Partition(Watched):
         self.view = None
         self.notify()
 
-    def admit(self, batch: Batch, now_ms: int) -> Batch:
+    def admit(self, batch: Batch, now_ms: int, *, is_placed: bool = False) -> Batch:
         """Validate a client's batch against the topic's options, and return the batch to store.
 
         The batch is recompressed or given the log append time if the topic requires it. `now_ms` is the
         wall-clock time. If a test has moved that, one near the real time is valid too. Nothing is written here.
+        With `is_placed`, the batch comes from an event store's `append`, which has chosen its keys' partition.
 
         Raises InvalidTopicError, RecordTooLargeError, InvalidTimestampError or InvalidRecordError.
 
@@ -231,7 +229,7 @@ class Partition(Watched):
             raise InvalidTopicError(
                 f"topic {self.topic!r} is internal; clients cannot write to it", topic=self.topic
             )
-        if batch.is_control:
+        if batch.attributes & CONTROL:
             raise InvalidRecordError(
                 f"cannot write a control batch to {self.topic}-{self.number}: only coordinators can write "
                 "control batches",
@@ -247,7 +245,7 @@ class Partition(Watched):
                 self._reject_size(batch)
         if self.needs_keys:
             self._require_keys(batch)
-        if config.event_store and batch.leader_epoch != CONDITIONAL:  # `append` has placed its own batch
+        if config.event_store and not is_placed:
             self._require_own_keys(batch)
         if config.message_timestamp_type == "LogAppendTime":
             return batch.with_log_append_time(now_ms)
@@ -344,8 +342,6 @@ def load_epochs(snapshot: Snapshot, log_id: int, state: ReplicaState) -> EpochHi
             pass  # the stored list is only a cache
     history = EpochHistory()
     if state.log_end_offset > state.log_start_offset:
-        from streamlog.broker.partitions.producer_states import intact_headers
-
         for header in intact_headers(snapshot, log_id, state.log_start_offset):
             history = history.entered(header.leader_epoch, max(header.base_offset, state.log_start_offset))
     return history
@@ -370,8 +366,6 @@ def load_producers(snapshot: Snapshot, log_id: int, state: ReplicaState) -> Prod
     """Load a log's producer states. Return None in the common case that it never had any."""
     if log.get_extra(snapshot, log_id, CheckpointKind.PRODUCER_STATE) is None:
         return None
-    from streamlog.broker.partitions import producer_states
-
     return producer_states.load(snapshot, log_id, state.log_start_offset, state.log_end_offset)
 
 
@@ -421,8 +415,6 @@ def _load_checkpoint(snapshot: Snapshot, log_id: int) -> log.LogCheckpoint | Non
     except CorruptStoreError:
         if newest is None:
             raise
-    from streamlog.storage.verification import rebuild_checkpoint
-
     rebuilt = rebuild_checkpoint(snapshot, log_id)
     if checkpoint is not None and rebuilt is not None:
         start = checkpoint.log_start_offset

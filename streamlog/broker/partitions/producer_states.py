@@ -19,10 +19,8 @@ Invariants:
     removes the producer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -31,19 +29,17 @@ from streamlog.core.transaction.producer_state import admit as admit
 from streamlog.errors import CorruptRecordError, InvalidTxnStateError, StreamlogError
 from streamlog.format.batch import ControlType
 from streamlog.storage import log
-from streamlog.storage.aborted import delete_aborted, put_aborted
 from streamlog.storage.checkpoints import Reader
-from streamlog.storage.cleaned_transactions import AbortedTransaction
 from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.keys import CheckpointKind, checkpoint_key
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.turns.pending import Turn
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.format.batch import Batch, BatchHeader
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.turns.pending import Turn
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.format.batch import Batch, BatchHeader
+lazy from streamlog.storage.aborted import delete_aborted, put_aborted
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
 
 _KINDS: Final = (CheckpointKind.PRODUCER_STATE, CheckpointKind.PRODUCER_STATE_BEFORE)
 

@@ -1,31 +1,24 @@
-"""Handle `Produce` requests, which append clients' batches to logs.
+"""Handle `Produce` requests, which append clients' batches to logs. `committing` appends with the same functions.
 
-entry --> check leadership, validate, deduplicate, check its condition --> append to the draft
-      --> reply, or park for acks=all
+entry --> check leadership, validate, deduplicate --> append to the draft --> reply, or park for acks=all
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from streamlog.broker.partitions.atomic_writes import append_rest, checked_rest
-from streamlog.broker.partitions.event_stores import append_rejection
-from streamlog.broker.partitions.row_updates import update_rejection
-from streamlog.broker.requests.api import AddPartitions, Produce, Produced
-from streamlog.broker.requests.atomic_batches import ATOMIC, split_atomic
-from streamlog.broker.requests.conditional_batches import CONDITIONAL, as_stored
-from streamlog.broker.requests.update_batches import is_update, split_update
+from streamlog.broker.requests.api import Produce, Produced
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
-from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
+from streamlog.errors import InvalidTxnStateError, StreamlogError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.core.transaction.producer_state import KnownBatch
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions import producer_states
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.real_time import note_arrival
+lazy from streamlog.broker.requests.api import AddPartitions
+lazy from streamlog.broker.requests.commits import Entry
+lazy from streamlog.core.transaction.producer_state import KnownBatch
+lazy from streamlog.format.batch import Batch
 
 
 def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> object:
@@ -37,55 +30,28 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
     results: list[Produced] = []
     waiting: list[tuple[Partition, int, int]] = []  # the entries that await replication (`acknowledgements`)
     for name, number, batch in request.entries:
-        is_conditional = batch.leader_epoch == CONDITIONAL
-        row_condition = request.condition
-        atomic = None
         try:
             partition = broker.partition(name, number)
             draft = partition.draft(turn)
             if replication is not None:
                 replication.check_leads(turn, draft, acks)
-            if is_conditional and is_update(batch):
-                batch, row_condition = split_update(batch)
-            elif is_conditional and batch.attributes & ATOMIC:
-                batch, atomic = split_atomic(batch)
-                is_conditional = False
             batch = partition.admit(batch, turn.wall_ms)
             known = None if batch.producer_id < 0 else _known(broker, turn, draft, batch, request)
-            rest = None if atomic is None or known is not None else checked_rest(broker, turn, atomic)
         except StreamlogError as error:
             results.append(Produced(-1, -1, -1, error))
-            if type(error) is not VersionConflictError:
-                turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
+            count_failure(broker, turn, [(name, number, batch)], error)
             continue
-        if (is_conditional or row_condition is not None) and known is None:
-            if row_condition is None:
-                rejection = append_rejection(turn, draft, batch)
-            else:
-                rejection = update_rejection(turn, draft, row_condition)
-            if rejection is not None:
-                results.append(Produced(-1, -1, -1, rejection))
-                # A conflict is final only once the records that caused it cannot be lost in a failover.
-                end_offset = draft.state.log_end_offset
-                if type(rejection) is VersionConflictError and draft.state.high_watermark < end_offset:
-                    waiting.append((partition, end_offset, len(results) - 1))
-                continue
-            batch = as_stored(batch)
-        append_time = batch.max_timestamp if batch.attributes & LOG_APPEND_TIME else -1
         if known is None:
-            base_offset = draft.append(turn, batch)
+            results.append(append_admitted(turn, draft, batch))
             end_offset = draft.state.log_end_offset
-            if batch.producer_id >= 0:
-                _producer_states().observe_data(draft, batch, base_offset)
-            elif partition.producers is not None:
-                partition.producers.unsaved_batches += 1
+            if request.client_times_ms:
+                log = partition.topic_id, number
+                note_arrival(
+                    broker.clock, log, end_offset, batch.max_timestamp, turn.wall_ms, request.client_times_ms
+                )
         else:
-            base_offset = known.base_offset
+            results.append(result_of(turn, draft, batch, known))
             end_offset = known.last_offset + 1
-            append_time = known.max_timestamp if append_time >= 0 else -1
-        turn.counts.append(partial(partition.meters.written, batch.last_offset_delta + 1, batch.size_bytes))
-        later_offsets = append_rest(turn, rest) if rest else ()
-        results.append(Produced(base_offset, append_time, draft.state.log_start_offset, None, later_offsets))
         if acks == -1 and not draft.has_one_replica and draft.state.high_watermark < end_offset:
             waiting.append((partition, end_offset, len(results) - 1))
     if waiting and replication is not None:
@@ -95,6 +61,38 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
         results = [Produced(-1, -1, -1, result.error) for result in results]
     turn.replies.append((pending, results, None))
     return None
+
+
+def append_admitted(turn: Turn, draft: PartitionDraft, batch: Batch) -> Produced:
+    """Append a batch that its partition has admitted, and that is no duplicate. A StorageError fails the turn."""
+    partition = draft.partition
+    base_offset = draft.append(turn, batch)
+    if batch.producer_id >= 0:
+        _producer_states().observe_data(draft, batch, base_offset)
+    elif partition.producers is not None:
+        partition.producers.unsaved_batches += 1
+    turn.counts.append(partial(partition.meters.written, batch.last_offset_delta + 1, batch.size_bytes))
+    append_time = batch.max_timestamp if batch.attributes & LOG_APPEND_TIME else -1
+    return Produced(base_offset, append_time, draft.state.log_start_offset)
+
+
+def result_of(turn: Turn, draft: PartitionDraft, duplicate: Batch, known: KnownBatch) -> Produced:
+    """Return the result of a resent batch, which is that of its stored original. Kafka's metrics count it again."""
+    meters = draft.partition.meters
+    turn.counts.append(partial(meters.written, duplicate.last_offset_delta + 1, duplicate.size_bytes))
+    append_time = known.max_timestamp if duplicate.attributes & LOG_APPEND_TIME else -1
+    return Produced(known.base_offset, append_time, draft.state.log_start_offset)
+
+
+def duplicate_of(draft: PartitionDraft, batch: Batch, keeps_epoch: bool = False) -> KnownBatch | None:
+    """Check a batch's producer epoch and sequence number. Return the stored original if it is a duplicate.
+
+    Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
+    """
+    states, partition = _producer_states(), draft.partition
+    known = states.known_in(draft, batch.producer_id)
+    duplicate: KnownBatch | None = states.admit(known, batch, partition.topic, partition.number, keeps_epoch)
+    return duplicate
 
 
 def _join_transaction(
@@ -117,13 +115,7 @@ def _join_transaction(
 def _known(
     broker: Broker, turn: Turn, draft: PartitionDraft, batch: Batch, request: Produce
 ) -> KnownBatch | None:
-    """Check a batch's producer epoch and sequence number.
-
-    Return the stored original if the batch is a duplicate, or None if it is new.
-
-    For a transactional batch, this also adds the partition to the transaction if necessary. Raises
-    InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
-    """
+    """Return the result of `duplicate_of`, after adding a transactional batch's partition to its transaction."""
     partition = draft.partition
     is_transactional = batch.attributes & TRANSACTIONAL
     # With replication, the dispatcher has already added the partition (see `cluster.transaction_partitions`).
@@ -133,13 +125,11 @@ def _known(
         broker.replication is None or request.identity is not None or request.joins_transaction
     ):
         _join_transaction(broker, turn, request, batch, partition)
-    states = _producer_states()
-    known = states.known_in(draft, batch.producer_id)
-    duplicate: KnownBatch | None = states.admit(
-        known, batch, partition.topic, partition.number, request.keeps_epoch
-    )
+    duplicate = duplicate_of(draft, batch, request.keeps_epoch)
     if duplicate is None and request.verified is not None and is_transactional:
-        states.check_verified(known, partition, request.verified.get((partition.topic, partition.number)))
+        states = _producer_states()
+        verified = request.verified.get((partition.topic, partition.number))
+        states.check_verified(states.known_in(draft, batch.producer_id), partition, verified)
     return duplicate
 
 
@@ -149,12 +139,10 @@ def _producer_states() -> Any:
 
     The result is cached, because an `import` statement takes 3 us each time.
     """
-    from streamlog.broker.partitions import producer_states
-
     return producer_states
 
 
-def count_rejected(broker: Broker, turn: Turn, request: Produce, error: StreamlogError) -> None:
-    """Update the failure metrics for a request that the store rejected as a whole."""
-    for name, _, batch in request.entries:
+def count_failure(broker: Broker, turn: Turn, entries: list[Entry], error: StreamlogError) -> None:
+    """Update the failure metrics for batches that were not written."""
+    for name, _, batch in entries:
         turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))

@@ -15,10 +15,8 @@ readers retry during that time. Batches at the head of the log are deleted by a 
 start offset is published.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from streamlog.broker.partitions.partition import Partition
 from streamlog.core.replica.replica import ReplicaState
@@ -34,12 +32,11 @@ from streamlog.record import OffsetAndTimestamp
 from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot
-
-if TYPE_CHECKING:
-    from streamlog.config import TopicConfig
-    from streamlog.core.replica.leadership import Leadership
-    from streamlog.runtime import Waiter
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.core.replica.leadership import Leadership, is_readable, is_under_min_isr
+lazy from streamlog.runtime import Waiter
+lazy from streamlog.storage.aborted import aborted_between, aborted_within
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
 
 READ_UNCOMMITTED = "read_uncommitted"
 TRUNCATION_POLL_MS: Final = 1
@@ -100,8 +97,6 @@ def check_end_known(partition: PartitionLog, view: ReplicaState) -> None:
     leadership = partition.leadership
     if leadership is None:
         return
-    from streamlog.core.replica.leadership import is_readable, is_under_min_isr
-
     if not is_readable(leadership, view):
         message = f"the new leader of {partition.name} has not determined the high watermark yet"
         if is_under_min_isr(leadership, minimum := partition.config.min_insync_replicas):
@@ -131,8 +126,6 @@ def aborted_of(
 
     The partition must have producer states. A read that has a size limit uses `aborted_in_read`.
     """
-    from streamlog.storage.aborted import aborted_between
-
     return aborted_between(snapshot, partition.log_id, offset, end_offset)
 
 
@@ -140,8 +133,6 @@ def aborted_in_read(
     partition: Partition, snapshot: Snapshot, offset: int, end_offset: int, bytes_max: int
 ) -> tuple[list[AbortedTransaction], int]:
     """Return the aborted transactions for a read of `bytes_max`, and the offset that the read must not pass."""
-    from streamlog.storage.aborted import aborted_within
-
     return aborted_within(snapshot, partition.log_id, offset, end_offset, bytes_max)
 
 

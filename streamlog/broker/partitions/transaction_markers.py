@@ -8,10 +8,6 @@ again is harmless, and the coordinator retries until every marker has been ackno
 Source: Kafka WriteTxnMarkers, ProducerAppendInfo.appendEndTxnMarker.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from streamlog.broker.partitions.partition import Partition
@@ -21,10 +17,8 @@ from streamlog.broker.turns.pending import Pending, Turn
 from streamlog.core.transaction.producer_state import admit_marker
 from streamlog.errors import StreamlogError
 from streamlog.format.batch import ControlType, control_batch
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.format.batch import Batch
 
 
 def append_marker(

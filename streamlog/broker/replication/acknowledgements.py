@@ -16,19 +16,18 @@ Invariants:
 Source: Kafka DelayedProduce, Partition.checkEnoughReplicasReachOffset.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests.api import Produce, Produced
+from streamlog.broker.requests.commits import Commit
 from streamlog.broker.turns.turn import Pending, Turn
 from streamlog.core.replica.leadership import Leadership, effective_min_isr
 from streamlog.core.replica.replica import ReplicaState
@@ -41,9 +40,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
 )
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
+lazy from streamlog.broker.broker import Broker
 
 
 class ParkedProduce(msgspec.Struct, eq=False):
@@ -177,7 +174,7 @@ class Acknowledgements:
     def close(
         self, refusal: StreamlogError, answer: Callable[[Pending, object, BaseException | None], None]
     ) -> None:
-        """Fail all parked requests on shutdown. Mark the error `indefinite`: the records may survive."""
+        """Fail all parked requests, as on shutdown. Mark the error `indefinite`: the records may survive."""
         in_doubt = type(refusal)(str(refusal), **{**refusal.facts, "indefinite": True})
         for queue in self._queues.values():
             for entry in queue:
@@ -200,7 +197,7 @@ class Acknowledgements:
             return
         pending = produce.pending
         times = self._broker.request_times
-        if times is not None and not pending.done and type(pending.request) is Produce:
+        if times is not None and not pending.done and type(pending.request) in (Produce, Commit):
             times.replicated(produce.parked_ns)
         self._broker.answer(pending, None if produce.error else produce.reply, produce.error)
         produce.is_answered = True  # last, so that an interrupt repeats the reply instead of losing it

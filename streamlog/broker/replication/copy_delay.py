@@ -12,37 +12,21 @@ Invariants:
     behind because it has found the partition there is therefore notified afterwards.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.replication.fetch_scheduler import Need
 from streamlog.core.replica.leadership import is_under_min_isr
 from streamlog.runtime import Service, holds_lock
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.replication.transport import Transport
-    from streamlog.config import ClusterConfig
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.replication.transport import Transport
 
 GAP_US_MAX: Final = 1_000
 """The longest time between two sends of one series."""
 DELAY_US_MAX: Final = 4_000
 """The longest delay. The manual's limit of 5 ms includes the time that the thread needs to wake up."""
-LAG_TIME_MS_MIN: Final = 100
-"""With a lower `replica.lag.time.max.ms`, the delay would be a noticeable part of a follower's lag."""
 COPY_POLL_MS: Final = 0.1
 COPY_POLLS_MAX: Final = 10_000
-
-
-def allows_delay(config: ClusterConfig) -> bool:
-    """Return whether a delay can neither shrink the ISR nor override `replica.fetch.min.bytes`."""
-    return (
-        config.replica_lag_time_max_ms >= LAG_TIME_MS_MIN
-        and config.replica_lag_max_messages is None
-        and config.replica_fetch_min_bytes <= 1
-    )
 
 
 class CopyDelay:

@@ -5,10 +5,8 @@
 Source: Kafka ReplicaFetcherThread.processPartitionData, AbstractFetcherThread.handleOutOfRangeError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -22,11 +20,11 @@ from streamlog.errors import StorageError
 from streamlog.format.batch_header import CONTROL
 from streamlog.storage import log
 from streamlog.storage.keys import CheckpointKind, checkpoint_key
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.replication.replication import Replication
+from streamlog.storage.removed_tombstones import load_removed, raise_removed
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.replication.replication import Replication
+lazy from streamlog.format.batch import Batch
 
 TRUNCATE_BYTES_MAX: Final = 8 * 1024 * 1024
 """The most bytes to truncate per turn. If the log still diverges, the next fetch truncates more."""
@@ -50,6 +48,27 @@ def take_over(
     appended.result()
 
 
+def with_removed_tombstones(leader: Broker, part: CopiedPart) -> CopiedPart:
+    """Add the leader's record of removed tombstones to fetched data that skips offsets which can have had some."""
+    start = part.position.fetch_offset
+    if part.restart_at is None and not _has_gaps(part.batches, start):
+        return part
+    with leader.environment.snapshot() as snapshot:
+        removed = load_removed(snapshot, part.partition.log_id)
+    # A follower that keeps its log has the earlier tombstones, and records their removal itself.
+    first = start if part.restart_at is None else 0
+    return msgspec.structs.replace(part, removed=removed) if max(removed) > first else part
+
+
+def _has_gaps(batches: list[Batch], offset: int) -> bool:
+    """Return whether compaction has removed records between an offset and the end of the batches that follow it."""
+    for batch in batches:
+        if batch.base_offset > offset or batch.record_count <= batch.last_offset_delta:
+            return True
+        offset = batch.base_offset + batch.record_count
+    return False
+
+
 def append_as_follower(
     broker: Broker, replication: Replication, turn: Turn, pending: Pending, request: AppendAsFollower
 ) -> None:
@@ -69,6 +88,9 @@ def append_as_follower(
             _append(broker, replication, turn, draft, part)
         else:
             _cut(broker, replication, turn, draft, part)
+        if part.removed is not None:
+            removed = part.removed.limited_to(draft.state.log_end_offset)
+            raise_removed(broker.transaction(turn, reclaiming=not part.batches), partition.log_id, removed)
     turn.replies.append((pending, None, None))
 
 

@@ -13,10 +13,7 @@ Invariants:
 Source: Kafka DelayedDeleteRecords, Partition.lowWatermarkIfLeader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -25,9 +22,7 @@ from streamlog.broker.replication.serving_followers import not_leader
 from streamlog.broker.turns.turn import Pending, Turn
 from streamlog.core.replica.leadership import Leadership, low_watermark
 from streamlog.errors import StreamlogError, StreamlogTimeoutError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
+lazy from streamlog.broker.broker import Broker
 
 
 class ParkedDelete(msgspec.Struct, eq=False):

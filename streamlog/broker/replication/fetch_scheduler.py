@@ -23,19 +23,15 @@ Invariants:
  2. This module only decides which thread fetches. `fetcher.ReplicaFetcher` decides what to fetch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.replication.fetcher import run_together
 from streamlog.runtime import Service
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.replication.fetcher import Key, ReplicaFetcher
-    from streamlog.runtime import Runtime
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.replication.fetcher import Key, ReplicaFetcher
+lazy from streamlog.runtime import Runtime
 
 CALLER_ROUNDS_MAX: Final = 64
 WATCH_MS: Final = 2

@@ -21,15 +21,13 @@ Sources: Kafka ReplicaFetcherThread, AbstractFetcherThread; KIP-595 (truncate on
 Not implemented: fetch sessions (a fetch already lists only changed partitions), throttling.
 """
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.broker.partitions.partition import Partition
-from streamlog.broker.replication.copying import take_over
+from streamlog.broker.replication.copying import take_over, with_removed_tombstones
 from streamlog.broker.replication.network import Transit
 from streamlog.broker.replication.serving_followers import out_of_range
 from streamlog.broker.requests.replica_requests import (
@@ -54,14 +52,12 @@ from streamlog.errors import (
 )
 from streamlog.runtime import Service
 from streamlog.storage import log
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.replication.transport import Transport
+lazy from streamlog.format.batch import Batch
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.replication.transport import Transport
-    from streamlog.format.batch import Batch
-
-Key = tuple[str, int]
-Reads = dict[tuple[Partition, int, int, int, int], "list[Batch]"]
+type Key = tuple[str, int]
+type Reads = dict[tuple[Partition, int, int, int, int], "list[Batch]"]
 
 FETCH_PARTITIONS_MAX: Final = 512
 STOP_POLL_MS: Final = 50
@@ -136,14 +132,12 @@ class ReplicaFetcher:
     # -- fetching --------------------------------------------------------------------------------------------
 
     def may_caller_fetch(self) -> bool:
-        """Return whether a caller may fetch: both brokers and their link are healthy, and there is no backlog."""
+        """Return whether a caller may fetch: shortcuts are allowed, and there is no backlog."""
         return (
             not self._stopped
             and not self._is_catching_up
-            and not self._follower.paused
-            and not self._follower.commit_delay_ms
             and (not self._not_before_ms or self._not_before_ms <= self._clock.monotonic_ms())
-            and self._peers.is_prompt(self._follower.id, self.source_id)
+            and self._peers.allows_shortcuts(self.source_id, (self._follower.id,))
         )
 
     def run_once(self, wait_ms: int = LEADER_WAIT_MS) -> bool:
@@ -214,7 +208,8 @@ class ReplicaFetcher:
                 except CorruptRecordError, FencedLeaderEpochError, OffsetOutOfRangeError:
                     continue  # the fetch request will run into the same error
                 size_bytes = sum([batch.size_bytes for batch in batches])
-            parts.append(CopiedPart(partition, position, batches, view.high_watermark, view.log_start_offset))
+            part = CopiedPart(partition, position, batches, view.high_watermark, view.log_start_offset)
+            parts.append(with_removed_tombstones(source, part))
             bytes_left -= size_bytes
             self.counts.bytes += size_bytes
         return parts
@@ -269,7 +264,7 @@ class ReplicaFetcher:
                 part = None
                 self.marks[key] = None
             if part is not None:
-                parts.append(part)
+                parts.append(with_removed_tombstones(source, part))
         if parts:
             self._cross_link(wait_ms)
             take_over(self._follower, parts, self._wait, wait_ms)
@@ -501,7 +496,7 @@ class _Fetch(msgspec.Struct, eq=False):
     """One fetcher's part of a request to its leader."""
 
     fetcher: ReplicaFetcher
-    source: Broker
+    source: "Broker"
     partitions: list[Partition]
     positions: list[FetchPosition]
 

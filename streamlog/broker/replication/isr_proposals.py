@@ -19,23 +19,20 @@ Invariants:
 Sources: KIP-497; Kafka Partition.maybeShrinkIsr, AlterPartitionManager.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests.replica_requests import IsrRefused, alter_partition
 from streamlog.broker.turns.turn import Pending, Turn
+from streamlog.core.cluster.cluster_image import is_own_topic
 from streamlog.core.replica import leadership as rules
 from streamlog.core.replica.leadership import LagLimits, Leadership
 from streamlog.errors import NotControllerError, StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.replication.transport import Transport
-    from streamlog.config import ClusterConfig
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.replication.transport import Transport
+lazy from streamlog.config import ClusterConfig
 
 PROPOSAL_RETRY_MS: Final = 500
 """The delay before an unanswered proposal is resent."""
@@ -88,8 +85,9 @@ class IsrProposals:
         """Record that the image has a new ISR for a partition."""
         sent = self.proposals.pop(partition, None)
         self.monitor(partition)
-        self.counts.isr_expands += not set(new) <= set(old)
-        self.counts.isr_shrinks += not set(old) <= set(new)
+        if not is_own_topic(partition.topic):
+            self.counts.isr_expands += not set(new) <= set(old)
+            self.counts.isr_shrinks += not set(old) <= set(new)
         if sent is not None:
             took_us = self._broker.runtime.clock.monotonic_us() - sent[1]
             self._peers.counts.isr_change_times.update(took_us / 1_000)

@@ -11,21 +11,17 @@ Not implemented: bandwidth limits, reordering within a link (a link models a TCP
 between clients and brokers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, Union
+from typing import Final, Union
 
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.errors import ConfigError, NetworkError
-
-if TYPE_CHECKING:
-    from streamlog.runtime import RandomSource
+lazy from streamlog.runtime import RandomSource
 
 METADATA: Final = "metadata"
 DELAY_MS_MAX: Final = 3_600_000
 
-Node = Union[int, str]  # noqa: UP007
+type Node = Union[int, str]  # noqa: UP007
 """A broker id, or METADATA."""
 
 

@@ -19,12 +19,10 @@ Sources: Kafka Partition, ReplicaManager, DelayedProduce.
 Not implemented: replication quotas, tiered storage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -33,7 +31,6 @@ from streamlog.broker.partitions.leader_minimum import with_minimum
 from streamlog.broker.partitions.maintenance import MoveHighWatermarks
 from streamlog.broker.partitions.partition import Partition, known_epochs, load_epochs, save_epochs
 from streamlog.broker.replication.acknowledgements import Acknowledgements
-from streamlog.broker.replication.copy_delay import allows_delay
 from streamlog.broker.replication.copying import append_as_follower
 from streamlog.broker.replication.delayed_deletes import DelayedDeletes
 from streamlog.broker.replication.fetch_scheduler import Need
@@ -58,14 +55,12 @@ from streamlog.core.replica.replica import ReplicaState, committed_up_to
 from streamlog.errors import NotCoordinatorError, NotEnoughReplicasError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.storage import log
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.replication.transport import Transport
+lazy from streamlog.config import ClusterConfig
+lazy from streamlog.format.batch import Batch
 
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.replication.transport import Transport
-    from streamlog.config import ClusterConfig
-    from streamlog.format.batch import Batch
-
-Key = tuple[str, int]
+type Key = tuple[str, int]
 
 RECONCILE_PARTITIONS_MAX: Final = 512
 """The most partitions to reconcile in one turn. The rest follow in later turns."""
@@ -89,6 +84,19 @@ _REQUESTS: Final = (
 )
 
 
+LAG_TIME_MS_MIN: Final = 100
+"""With a lower `replica.lag.time.max.ms`, a delayed copy would be a noticeable part of a follower's lag."""
+
+
+def has_default_timing(config: ClusterConfig) -> bool:
+    """Return whether a broker's options leave it open when followers fetch, as the defaults do."""
+    return (
+        config.replica_fetch_min_bytes <= 1
+        and config.replica_lag_time_max_ms >= LAG_TIME_MS_MIN
+        and config.replica_lag_max_messages is None
+    )
+
+
 class Replication:
     """The replication state of one broker. Everything except `mark` and the queries runs in its turns."""
 
@@ -106,7 +114,7 @@ class Replication:
         self.trace = peers.trace
         self.newest: dict[Partition, Batch] = {}
         """A one-entry cache of the most recently stored batch, which followers are about to fetch."""
-        self._allows_delay = peers.runtime.wakes_cost and allows_delay(broker.config)
+        self.has_default_timing = has_default_timing(broker.config)
         broker.deciders.update(dict.fromkeys(_REQUESTS, self.decide))
         broker.deciders[FollowerFetch] = partial(serve_follower, broker, self)
         broker.deciders[AppendAsFollower] = partial(append_as_follower, broker, self)
@@ -117,7 +125,7 @@ class Replication:
     def configure(self, config: ClusterConfig) -> None:
         self.peers.clear_fetcher_cache()
         self.isr_proposals.configure(config)
-        self._allows_delay = self.peers.runtime.wakes_cost and allows_delay(config)
+        self.has_default_timing = has_default_timing(config)
 
     def decide(self, turn: Turn, pending: Pending, request: object) -> None:
         """Handle one of the less frequent replication requests."""
@@ -514,8 +522,9 @@ class Replication:
         elif self._has_readers(partition, leadership):
             need = Need.READER
         elif (
-            self._allows_delay
+            self.peers.runtime.wakes_cost
             and len(leadership.isr) > 1
+            and self.peers.allows_shortcuts(self._broker.id, late)
             and copy_delay.delays(partition, before.log_end_offset, turn.requests[0].posted_us)
         ):
             return

@@ -8,10 +8,6 @@ No records are read here. The response tells the fetching thread how far it may 
 Source: KIP-320, KIP-595; Kafka Partition.fetchRecords, updateFollowerFetchState.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.requests.replica_requests import FetchAnswer, FetchPosition, FollowerFetch
 from streamlog.broker.turns.turn import Pending, Turn
@@ -27,12 +23,10 @@ from streamlog.errors import (
     UnknownLeaderEpochError,
     UnknownTopicIdError,
 )
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.broker.replication.replication import Replication
-    from streamlog.core.replica.leadership import Leadership
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.drafts import PartitionDraft
+lazy from streamlog.broker.replication.replication import Replication
+lazy from streamlog.core.replica.leadership import Leadership
 
 
 def serve_follower(

@@ -3,31 +3,27 @@
 `cluster.peers.Peers` implements it.
 """
 
-from __future__ import annotations
+from typing import Protocol
+lazy from collections.abc import Callable, Iterable
 
-from typing import TYPE_CHECKING, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.metrics.counters import BrokerCounts, FetcherCounts
-    from streamlog.broker.replication.copy_delay import CopyDelay
-    from streamlog.broker.replication.fetch_scheduler import FetchScheduler, Need
-    from streamlog.broker.replication.fetcher import ReplicaFetcher
-    from streamlog.broker.replication.network import Network, Node
-    from streamlog.broker.requests.replica_requests import AlterPartition
-    from streamlog.broker.turns.retries import Retries
-    from streamlog.broker.turns.turn import Pending
-    from streamlog.core.cluster.cluster_image import ClusterImage
-    from streamlog.metrics import Histogram
-    from streamlog.runtime import Runtime
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.metrics.counters import BrokerCounts, FetcherCounts
+lazy from streamlog.broker.replication.copy_delay import CopyDelay
+lazy from streamlog.broker.replication.fetch_scheduler import FetchScheduler, Need
+lazy from streamlog.broker.replication.fetcher import ReplicaFetcher
+lazy from streamlog.broker.replication.network import Network, Node
+lazy from streamlog.broker.requests.replica_requests import AlterPartition
+lazy from streamlog.broker.turns.retries import Retries
+lazy from streamlog.broker.turns.turn import Pending
+lazy from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.metrics import Histogram
+lazy from streamlog.runtime import Runtime
 
 
 class Counters(Protocol):
     """The replication counters of a cluster, which outlive individual brokers and fetchers."""
 
-    isr_change_times: Histogram
+    isr_change_times: "Histogram"
 
     def broker(self, broker_id: int) -> BrokerCounts:
         """Return a broker's counters."""
@@ -39,11 +35,11 @@ class Counters(Protocol):
 class Transport(Protocol):
     """A broker's view of the rest of the cluster. Partitions are identified by `(topic, number)` keys."""
 
-    runtime: Runtime
-    network: Network
-    fetch_scheduler: FetchScheduler
-    copy_delay: CopyDelay
-    retries: Retries
+    runtime: "Runtime"
+    network: "Network"
+    fetch_scheduler: "FetchScheduler"
+    copy_delay: "CopyDelay"
+    retries: "Retries"
 
     @property
     def counts(self) -> Counters:
@@ -72,6 +68,12 @@ class Transport(Protocol):
 
     def is_prompt(self, a: int, b: int) -> bool:
         """Return whether broker `b` gets the messages of `a` and responds, without delay or loss."""
+
+    def allows_shortcuts(self, leader_id: int, follower_ids: Iterable[int]) -> bool:
+        """Return whether a caller may run these followers' fetches, and whether copying to them may be delayed.
+
+        Both shortcuts change when a follower fetches, so they need the default options and no fault.
+        """
 
     def last_poll_ms(self, follower_id: int, leader_id: int, now_ms: int) -> int:
         """Return the latest time at which a fetch of this follower could have reached the leader."""

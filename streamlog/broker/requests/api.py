@@ -6,28 +6,24 @@ same group.
 
 Group requests (JoinGroup, SyncGroup, Heartbeat, LeaveGroup, OffsetCommit, ...) are the events of
 `core.group`, which `coordinator_api` re-exports. Requests from brokers to the controller and to each other
-are in `controller.controller` and `replica_requests`. Reads (Fetch, ListOffsets, OffsetForLeaderEpoch) have
+are in `controller.controller` and `replica_requests`, and streamlog's own `Commit` is in `commits`.
+Reads (Fetch, ListOffsets, OffsetForLeaderEpoch) have
 no request type because they run in the caller's thread and are never queued; see `reading` and
 `serving_clients`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-from streamlog.core.transaction.transaction_events import AddPartitions as AddPartitions
-from streamlog.core.transaction.transaction_events import EndTxn as EndTxn
-from streamlog.core.transaction.transaction_events import InitProducerId as InitProducerId
-from streamlog.core.transaction.transaction_events import MarkersWritten as MarkersWritten
 from streamlog.errors import StreamlogError
 from streamlog.format.batch import Batch
-
-if TYPE_CHECKING:
-    from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.broker.requests.update_batches import RowCondition
-    from streamlog.core.transaction.producer_state import ProducerState
+lazy from streamlog.broker.requests.producer_identity import ProducerIdentity
+lazy from streamlog.core.transaction.producer_state import ProducerState
+lazy from streamlog.core.transaction.transaction_events import AddPartitions as AddPartitions
+lazy from streamlog.core.transaction.transaction_events import EndTxn as EndTxn
+lazy from streamlog.core.transaction.transaction_events import InitProducerId as InitProducerId
+lazy from streamlog.core.transaction.transaction_events import MarkersWritten as MarkersWritten
 
 LATEST: Final = -1
 EARLIEST: Final = -2
@@ -60,30 +56,28 @@ class Produce(msgspec.Struct, frozen=True):
     """The timeout for acks=all. After REQUEST_TIMED_OUT the records may still become readable."""
     retrying: Retrying | None = None
     transactional_id: str | None = None
-    identity: ProducerIdentity | None = None
+    identity: "ProducerIdentity | None" = None
     """The identity of an idempotent in-process producer. Kafka clients set their own sequence numbers."""
     keeps_epoch: bool = False
     """Whether the client predates KIP-890, and so uses the same epoch for all its transactions."""
-    verified: dict[tuple[str, int], ProducerState | None] | None = None
+    verified: "dict[tuple[str, int], ProducerState | None] | None" = None
     """For a pre-KIP-890 client, its state in each partition before the coordinator verified the transaction.
 
     This serves as Kafka's VerificationGuard (see `producer_states.check_verified`).
     """
     joins_transaction: bool = False
     """Whether a guest, which knew of no replicas, left it to the leader to add the partitions."""
-    condition: RowCondition | None = None
-    """The condition on which the cleaner appends the tombstones of expired rows."""
+    client_times_ms: tuple[int, ...] = ()
+    """The times by which a Kafka client may have dated its records, if a test has put the cluster ahead of them."""
 
 
 class Produced(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The result of one entry of a `Produce`."""
+    """The result of one entry of a `Produce` or a `Commit`."""
 
     base_offset: int
     log_append_time: int
     log_start_offset: int
     error: StreamlogError | None = None
-    later_offsets: tuple[int, ...] = ()
-    """The offsets of the other records of an atomic batch, unless it was resent."""
 
 
 class WriteMarkers(msgspec.Struct, frozen=True):

@@ -19,18 +19,14 @@ Sources: KIP-98, KIP-360; Kafka TransactionManager (adjustSequencesDueToFailedBa
 bumpIdempotentProducerEpoch, canRetry).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.core.transaction.producer_state import next_sequence
 from streamlog.format.batch_header import SEQUENCE_MASK
+lazy from streamlog.format.batch import Batch
 
-if TYPE_CHECKING:
-    from streamlog.format.batch import Batch
-
-Key = tuple[str, int]
+type Key = tuple[str, int]
 
 PRODUCER_EPOCH_MAX: Final = 32_766
 """The last epoch that a producer uses before it takes a new id. Kafka reserves 32,767 for fencing."""

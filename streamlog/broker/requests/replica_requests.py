@@ -8,10 +8,6 @@
 Source: Kafka Fetch, AlterPartition, LeaderAndIsr.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from streamlog.core.cluster.isr_changes import Proposal
@@ -19,9 +15,8 @@ from streamlog.core.replica.leader_epochs import EpochEnd
 from streamlog.core.replica.leadership import Leadership
 from streamlog.errors import StreamlogError
 from streamlog.format.batch import Batch
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.storage.removed_tombstones import RemovedTombstones
 
 
 class Reconcile(msgspec.Struct, frozen=True):
@@ -31,7 +26,7 @@ class Reconcile(msgspec.Struct, frozen=True):
 class ForgetReplica(msgspec.Struct, frozen=True):
     """A request to fail the parked requests of a partition that this broker no longer serves."""
 
-    partition: Partition
+    partition: "Partition"
 
 
 class FetchPosition(msgspec.Struct, frozen=True, gc=False):
@@ -67,7 +62,7 @@ class FetchAnswer(msgspec.Struct, frozen=True):
     It carries no records: the follower reads them from the leader's store, up to `log_end_offset`.
     """
 
-    partition: Partition | None
+    partition: "Partition | None"
     log_start_offset: int = -1
     high_watermark: int = -1
     log_end_offset: int = -1
@@ -79,7 +74,7 @@ class FetchAnswer(msgspec.Struct, frozen=True):
 class CopiedPart(msgspec.Struct, frozen=True):
     """The fetched data that a follower applies to one partition."""
 
-    partition: Partition
+    partition: "Partition"
     position: FetchPosition
     """The follower's position at the time of the fetch. The data is valid only at that position."""
     batches: list[Batch]
@@ -90,6 +85,8 @@ class CopiedPart(msgspec.Struct, frozen=True):
     diverging: EpochEnd | None = None
     restart_at: int | None = None
     """The offset to reset the follower's log to, if its log end offset is outside the leader's log."""
+    removed: "RemovedTombstones | None" = None
+    """The leader's record of removed tombstones, if the follower may never get some of them."""
 
 
 class AppendAsFollower(msgspec.Struct, frozen=True):
@@ -139,7 +136,7 @@ class SaveHighWatermarks(msgspec.Struct, frozen=True):
 class IsrRefused(msgspec.Struct, frozen=True):
     """A notice that the controller rejected the proposal sent at `sent_ms` in this partition epoch."""
 
-    partition: Partition
+    partition: "Partition"
     partition_epoch: int
     sent_ms: int
     error: StreamlogError

@@ -3,15 +3,12 @@
 A turn is one round in which a broker processes its queued requests in one LMDB transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
-if TYPE_CHECKING:
-    from streamlog.broker.turns.turn import RequestHandler
-    from streamlog.runtime import TurnLock
+lazy from streamlog.broker.turns.turn import RequestHandler
+lazy from streamlog.runtime import TurnLock
 
 
 class TurnBarrier:

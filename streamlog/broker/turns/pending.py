@@ -6,21 +6,17 @@ Turn      the changes of one turn, as new values rather than deltas, so that app
 A turn is one round in which a broker processes its queued requests in one LMDB transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-from streamlog.errors import StreamlogTimeoutError
+from streamlog.errors import StreamlogError, StreamlogTimeoutError
+lazy from streamlog.broker.turns.turn import RequestHandler
+lazy from streamlog.runtime import Waiter
+lazy from streamlog.storage.env_transactions import WriteTransaction
 
-if TYPE_CHECKING:
-    from streamlog.broker.turns.turn import RequestHandler
-    from streamlog.runtime import Waiter
-    from streamlog.storage.env_transactions import WriteTransaction
-
-DEFER: Final = object()
+DEFER = sentinel("DEFER")
 """Returned by `_decide` to postpone a request that must see the result of the current turn."""
 
 
@@ -30,6 +26,12 @@ INTERNAL_WAIT_MS: Final = 30_000
 
 class Tick:
     """An internal request to run the work that is due."""
+
+
+class FailUnreplicated(msgspec.Struct):
+    """An internal request to fail the writes that wait for followers, which cannot copy them."""
+
+    error: StreamlogError
 
 
 class Pending(msgspec.Struct, eq=False, weakref=True):
@@ -46,8 +48,8 @@ class Pending(msgspec.Struct, eq=False, weakref=True):
     done: bool = False
     taken: bool = False
     token: int = 0
-    waiter: Waiter | None = None
-    following: Waiter | None = None  # the next waiter in the wake-up chain (see `chain`)
+    waiter: "Waiter | None" = None
+    following: "Waiter | None" = None  # the next waiter in the wake-up chain (see `chain`)
     is_chained: bool = False  # whether the previous waiter in the chain wakes this one
     sent_items: Any = None
     """The dispatcher's record of each batch in this Produce request, or None if the request did not come from it."""
@@ -83,7 +85,9 @@ class Turn(msgspec.Struct, eq=False):
     """Metric updates that run at most once, after the turn has been applied."""
     shard_drafts: dict[Any, Any] = {}
     """A `ShardDraft` for each coordinator shard, with the decisions about its state machines."""
-    transaction: WriteTransaction | None = None
+    waiting_fetches: list[Pending] = []
+    """The share fetches that may wait. They are decided last, so that they see the records of this turn."""
+    transaction: "WriteTransaction | None" = None
     reclaiming: bool = False
     committed: bool = False
     suspect: Pending | None = None  # the request that was being decided when an exception was raised

@@ -1,7 +1,5 @@
 """Retry internal operations that failed with a storage error, since no client would retry them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Final
 

@@ -37,13 +37,12 @@ User code never runs inside a turn. Replies only wake waiters. Callbacks are que
 the turn.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+lazy from types import FrameType
 
 from streamlog.broker.turns.pending import DEFER, Pending, Tick, Turn, chain
 from streamlog.errors import (
@@ -58,12 +57,8 @@ from streamlog.errors import (
 from streamlog.runtime import Runtime, call_in_thread, holds_lock, interrupts_lock_holder, is_own_thread
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import WriteTransaction
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from streamlog.broker.metrics.counters import RequestTimes
-    from streamlog.metrics import Timer
+lazy from streamlog.broker.metrics.counters import RequestTimes
+lazy from streamlog.metrics import Timer
 
 __all__ = ("DEFER", "Pending", "RequestHandler", "Tick", "Turn")
 type Decide = Callable[[Turn, Pending, Any], object]

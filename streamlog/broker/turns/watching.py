@@ -13,8 +13,6 @@ Invariants:
  3. Notifying never blocks, and costs nothing if there are no watchers.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from typing import Any
 

@@ -1,10 +1,9 @@
 """`streamlog backup`: make a consistent copy of a directory, even while it is in use."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path
+lazy import shutil
 
 from streamlog.cli.arguments import Commands, add_command
 from streamlog.cli.failures import CommandError
@@ -78,8 +77,6 @@ def _partial_copies(copy: Path) -> list[Path]:
 
 def _abort(copy: Path, exit_code: int, terminal: Terminal) -> None:
     """Delete the partial copy and exit immediately, which stops the thread that is copying."""
-    import shutil
-
     for partial in _partial_copies(copy):
         shutil.rmtree(partial, ignore_errors=True)
     terminal.warn("streamlog: interrupted; no backup was created")

@@ -3,13 +3,11 @@
 Requests use the socket in the cluster's directory, which Kafka clients and other users cannot reach.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local import relay
 from streamlog.cli.arguments import Commands, add_command, add_family
@@ -17,9 +15,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import reject_url
 from streamlog.cli.terminal import Terminal
 from streamlog.runtime import new_process_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 DIRECTORY_VARIABLE: Final = "STREAMLOG_EXEC_DIR"
 """The environment variable in which `exec` passes its cluster's directory."""

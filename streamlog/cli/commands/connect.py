@@ -1,13 +1,13 @@
 """`streamlog connect`: copy data between topics, files, databases and servers."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import logging
+lazy from glob import glob, has_magic
 
 import msgspec
 
@@ -31,11 +31,17 @@ from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import closest, plural
 from streamlog.files import open_binary
 from streamlog.runtime.hooks.garbage_collection import rare_collections
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors import Worker
-    from streamlog.connectors.settings.endpoints import Step
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors import Worker
+lazy from streamlog.connectors.files.file_listing import Listing
+lazy from streamlog.connectors.files.file_source import GROWING_MESSAGE, FileSource
+lazy from streamlog.connectors.running.connector import FAILURE_MESSAGE
+lazy from streamlog.connectors.running.source import Source
+lazy from streamlog.connectors.running.standby import runner_of
+lazy from streamlog.connectors.settings import endpoints
+lazy from streamlog.connectors.settings.endpoints import Step, shown
+lazy from streamlog.connectors.settings.settings import read_settings
+lazy from streamlog.errors.redacting import without_passwords
 
 DESCRIPTION: Final = """\
 An ENDPOINT is one of:
@@ -103,6 +109,7 @@ _NEEDS: Final = {
     "id": "an HTTP source; for files and databases, use --key",
     "page_parameter": "an HTTP source",
     "offset_parameter": "an HTTP source",
+    "next_page": "an HTTP source",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
 }
 """The endpoints without which a flag would have no effect."""
@@ -139,6 +146,11 @@ def add_parser(commands: Commands) -> None:
         parser.add_argument(
             f"--{kind}-parameter", metavar="NAME", help=f"an HTTP source's query parameter for {meaning}"
         )
+    parser.add_argument(
+        "--next-page",
+        metavar="PATH",
+        help='the field of an HTTP response that has the URL of the next page, or "" to read only the first page',
+    )
     parser.add_argument(
         "--parse-logs",
         action="store_true",
@@ -218,8 +230,9 @@ def _add_input_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--format",
-        choices=["json", "csv", "parquet"],
-        help="parse input files as JSON (documents may span lines or be in an array), CSV or Parquet",
+        choices=["json", "csv", "parquet", "text"],
+        help="read input files as JSON (documents may span lines or be in an array), CSV, Parquet or lines of text "
+        "(default: text, except for .jsonl, .ndjson and .parquet)",
     )
     add_file_arguments(parser)
     parser.add_argument(
@@ -266,8 +279,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def run_file(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Run the connectors in a configuration file until the input ends or a signal arrives."""
-    from streamlog.connectors.settings.settings import read_settings
-
     return _copy(arguments, terminal, read_settings(arguments.file))
 
 
@@ -275,10 +286,6 @@ def _copy(
     arguments: argparse.Namespace, terminal: Terminal, steps: list[Step], are_named: bool = True
 ) -> int:
     """Run the connectors that `steps` describes. `are_named` is true if the user chose their names."""
-    from streamlog.connectors import Worker
-    from streamlog.connectors.running.source import Source
-    from streamlog.connectors.settings import endpoints
-
     with _without_secrets():
         for _, source, target, _ in steps:
             endpoints.check(source, target)
@@ -345,8 +352,6 @@ def _check_result(worker: Worker, is_chain: bool, is_finite: bool) -> None:
 
 def _reject_running(cluster: Cluster, steps: list[Step]) -> None:
     """Fail if another process runs one of the connectors, as when two runs of a cron job overlap."""
-    from streamlog.connectors.running.standby import runner_of
-
     for step in steps:
         if (runner := runner_of(cluster, step.name)) is not None:
             raise CommandError(
@@ -358,8 +363,6 @@ def _reject_running(cluster: Cluster, steps: list[Step]) -> None:
 
 def _note_growing_files(ends: list[Any], terminal: Terminal) -> None:
     """Name the live logs whose last multiline record is left for the next run."""
-    from streamlog.connectors.files.file_source import GROWING_MESSAGE, FileSource
-
     for path in sorted(path for end in ends if isinstance(end, FileSource) for path in end.growing):
         terminal.note(f"streamlog: {GROWING_MESSAGE % path}")
 
@@ -385,8 +388,6 @@ def _wait(
 
 
 def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> None:
-    from streamlog.connectors.settings.endpoints import shown
-
     ends = {name: (shown(source), shown(target)) for name, source, target, _ in steps}
     if terminal.json:
         terminal.document(
@@ -428,8 +429,6 @@ def _omitted_format(step: Step) -> str | None:
 @contextmanager
 def _without_secrets() -> Iterator[None]:
     """Turn a ConfigError into a UsageError, removing passwords from its message."""
-    from streamlog.errors.redacting import without_passwords
-
     try:
         yield
     except ConfigError as error:
@@ -439,9 +438,6 @@ def _without_secrets() -> Iterator[None]:
 @contextmanager
 def _printing_warnings(terminal: Terminal) -> Iterator[None]:
     """Print the connectors' warnings and rejected records, but not their failures, which the command reports itself."""
-    import logging
-
-    from streamlog.connectors.running.connector import FAILURE_MESSAGE
 
     class Notes(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
@@ -471,8 +467,6 @@ def _printing_warnings(terminal: Terminal) -> Iterator[None]:
 
 def _steps(arguments: argparse.Namespace) -> list[Step]:
     """Describe one connector (a `Step`) for each pair of adjacent endpoints."""
-    from streamlog.connectors.settings import endpoints
-
     given = list(arguments.endpoints)
     if len(given) < 2:
         suggestion = closest(given[0], CONNECT)
@@ -500,7 +494,7 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
         elif arguments.poll and not steps and "://" in source:
             options = {"poll": arguments.poll, "key": arguments.key}
         elif source.startswith(("http://", "https://")):
-            names = "items", "id", "page_parameter", "offset_parameter", "encoding"
+            names = "items", "id", "page_parameter", "offset_parameter", "next_page", "encoding"
             options = {name: getattr(arguments, name) for name in names} | {
                 "append": arguments.append or None
             }
@@ -543,10 +537,6 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
 
 
 def _check_files(source: str) -> None:
-    from glob import glob, has_magic
-
-    from streamlog.connectors.files.file_listing import Listing
-
     path = os.path.expanduser(source)
     if os.path.exists(path) or (has_magic(path) and glob(path, recursive=True)):
         return

@@ -4,12 +4,10 @@ Most commands use `cluster.connectors` on a read-only cluster, so they also work
 directory open exclusively.
 """
 
-from __future__ import annotations
-
 import argparse
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -20,9 +18,9 @@ from streamlog.cli.terminal import Terminal
 from streamlog.errors import ClusterLockedError, ReadOnlyError
 from streamlog.errors.wording import closest, plural
 from streamlog.storage.ownership import live_owner
-
-if TYPE_CHECKING:
-    from streamlog.connectors import ConnectorInfo
+lazy from streamlog.connectors import ConnectorInfo, resend
+lazy from streamlog.connectors.control import stored_connectors
+lazy from streamlog.connectors.running.requests import ask_workers
 
 STATUS: Final = """\
 Running connectors report their current state. The others are listed from their stored offsets.
@@ -125,8 +123,6 @@ def run_status(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_offsets(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.connectors.control import stored_connectors
-
     with reading(arguments) as cluster:
         found = stored_connectors(cluster)
     offsets = found[_resolve_name(arguments, list(found))].offsets
@@ -180,9 +176,6 @@ def run_removal(arguments: argparse.Namespace, terminal: Terminal, verb: str) ->
 
 
 def run_resend(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.connectors import resend
-    from streamlog.connectors.running.requests import ask_workers
-
     topic, to, skip = arguments.topic, arguments.to, arguments.skip
     try:
         with writing(arguments) as cluster:

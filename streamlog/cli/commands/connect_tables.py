@@ -1,14 +1,10 @@
 """The options of `streamlog connect` that import the tables of a database."""
 
-from __future__ import annotations
-
 import argparse
-from typing import TYPE_CHECKING
 
 from streamlog.cli.failures import UsageError
-
-if TYPE_CHECKING:
-    from streamlog.connectors.settings.endpoints import Step
+lazy from streamlog.connectors import tables
+lazy from streamlog.connectors.settings.endpoints import TOPIC, Step, topic_of
 
 
 def add_table_arguments(parser: argparse.ArgumentParser) -> None:
@@ -47,9 +43,6 @@ def has_table_topics(step: Step) -> bool:
 
 def with_table_topics(steps: list[Step]) -> list[Step]:
     """Make the sinks of such a connector's topic read the topics of its tables."""
-    from streamlog.connectors import tables
-    from streamlog.connectors.settings.endpoints import TOPIC, topic_of
-
     for step in filter(has_table_topics, steps):
         if any(other.source == step.target for other in steps):
             source = tables(str(step.source), step.options["table"])

@@ -5,12 +5,11 @@ writing. With a group, it resumes from the committed offsets and commits records
 is killed, records that were written but not committed are delivered again (at least once).
 """
 
-from __future__ import annotations
-
 import argparse
 import os
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
@@ -34,18 +33,23 @@ from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
 from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.services.internals import backend_of
+from streamlog.client.services.internals import backend_of, is_reader
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.sql_exports import sql_export
 from streamlog.client.services.staleness import AddedPartitions
-from streamlog.errors import CommitFailedError, UnknownTopicOrPartitionError, UnsupportedOperationError
+from streamlog.errors import (
+    CommitFailedError,
+    StreamlogError,
+    UnknownTopicOrPartitionError,
+    UnsupportedOperationError,
+)
 from streamlog.errors.wording import plural
 from streamlog.files.json_records import DecodedRecord
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.clock import SystemClock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.declarations.descriptions import declaration_of
+lazy from streamlog.values.described_values import readable
 
 DESCRIPTION: Final = """\
 Reads to the end of each partition and exits. Use --follow to keep waiting for new records.
@@ -155,12 +159,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     _check(arguments)
     note_local_times(terminal, arguments.start, arguments.end)
     output = _output(arguments, terminal)
-    opening = writing if arguments.group else reading
-    with opening(arguments) as cluster, Interrupts() as interrupts:
-        for topic in arguments.topics:
-            topic_of(cluster, topic, arguments.dir)
-        if (export := sql_export(cluster, arguments.topics)) is not None:
-            export.check_queries()
+    with _opened(arguments) as cluster, Interrupts() as interrupts:
         topics, ends = FollowedTopics(cluster, arguments.topics), _ends(cluster, arguments)
         consumer, total = (
             _group_consumer(cluster, arguments)
@@ -185,13 +184,38 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return interrupts.exit_code
 
 
+@contextmanager
+def _opened(arguments: argparse.Namespace) -> Iterator[Cluster]:
+    """Open the cluster, and bring the stopped queries that write to the topics up to date.
+
+    Without a group, a directory is open for writing only while they catch up, because that keeps programs without
+    `shared=True` from starting.
+    """
+    with ExitStack() as stack:
+        cluster = stack.enter_context((writing if arguments.group else reading)(arguments))
+        for topic in arguments.topics:
+            topic_of(cluster, topic, arguments.dir)
+        if (
+            is_reader(cluster)
+            and (export := sql_export(cluster, arguments.topics))
+            and export.needs_catch_up()
+        ):
+            stack.close()
+            # If a program has locked the directory, or the user may not write, the read-only cluster warns instead.
+            with suppress(StreamlogError, OSError), writing(arguments) as writable:
+                _start_queries(writable, arguments.topics)
+            cluster = stack.enter_context(reading(arguments))
+        _start_queries(cluster, arguments.topics)
+        yield cluster
+
+
+def _start_queries(cluster: Cluster, topics: list[str]) -> None:
+    if (export := sql_export(cluster, topics)) is not None:
+        export.start_stopped_queries()
+
+
 def _decoder(cluster: Cluster, topics: list[str]) -> Callable[[list[Record]], list[Record]]:
     """Return the function that converts registered data, and the binary formats of declared topics, to JSON."""
-    from streamlog.client.declarations.descriptions import (
-        declaration_of,  # too slow to import for every command
-    )
-    from streamlog.values.described_values import readable
-
     declared = {topic: holds for topic in topics if (holds := declaration_of(cluster, topic))}
 
     def as_text(record: Record) -> Record:

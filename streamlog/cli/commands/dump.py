@@ -3,8 +3,6 @@
 The command works while another process owns the directory.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """`streamlog exec`: run a command, such as a test suite, with a temporary cluster."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal
@@ -10,6 +8,8 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
+lazy import shutil
+lazy import subprocess
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_config, whole
@@ -18,6 +18,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.addresses import Addresses, variables_for
+from streamlog.config.tool_defaults import with_replicas
 
 DESCRIPTION: Final = """\
 The cluster is empty, listens on free ports of 127.0.0.1, and is deleted when the command ends.
@@ -44,7 +45,12 @@ def add_parser(commands: Commands) -> None:
         help=f"a variable for the brokers' address (default {VARIABLE_DEFAULT}; may be repeated). A name with "
         "REGISTRY gets the schema registry's URL. TEXT may contain {bootstrap} and {registry}",
     )
-    parser.add_argument("--brokers", type=whole(1), metavar="N", help="number of brokers (default 1)")
+    parser.add_argument(
+        "--brokers",
+        type=whole(1),
+        metavar="N",
+        help="brokers, with up to 3 replicas of each topic (default 1)",
+    )
     add_config(parser, "a cluster option, such as num.partitions=4 (may be repeated)", "cluster_config")
     parser.add_argument(
         "words", metavar="PROGRAM", nargs=argparse.REMAINDER, help="the program to run, and its arguments"
@@ -57,8 +63,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         raise UsageError("a command is required, as in `streamlog exec --env KAFKA_BROKERS -- npm test`")
     if arguments.dir != DIRECTORY_DEFAULT:
         raise UsageError("exec always uses a temporary cluster; to serve a directory, use `streamlog serve`")
-    config = dict(arguments.cluster_config)
-    with open_cluster(":memory:", brokers=arguments.brokers, sync="off", config=config) as cluster:
+    options = with_replicas({"brokers": arguments.brokers, "config": dict(arguments.cluster_config)})
+    with open_cluster(":memory:", sync="off", **options) as cluster:
         variables = variables_for(Addresses(cluster), arguments.env or [VARIABLE_DEFAULT], "--env")
         with accepting_faults(cluster):
             return _exit_code(words, {**os.environ, DIRECTORY_VARIABLE: str(cluster.path), **variables})
@@ -66,9 +72,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _exit_code(words: list[str], environment: dict[str, str]) -> int:
     """Run a command as a shell does. The cluster outlives any signal, so that the command can clean up."""
-    import shutil
-    import subprocess
-
     program = shutil.which(words[0]) or words[0]  # on Windows, only this finds npm.cmd
     with _caught_signals() as caught:
         try:

@@ -1,10 +1,8 @@
 """`streamlog groups list|describe|reset-offsets|delete`."""
 
-from __future__ import annotations
-
 import argparse
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.cli.arguments import (
     Commands,
@@ -23,9 +21,8 @@ from streamlog.client.services.internals import backend_of
 from streamlog.core.group.lag import partition_lag
 from streamlog.errors.wording import closest, plural
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.services.queue_names import reject_queue_reset
 
 TO_HELP = "earliest, latest, an OFFSET, @MS (ms since the epoch), or a time such as 2024-05-01T12:00:00"
 
@@ -197,8 +194,6 @@ def _total(lags: dict[TopicPartition, int]) -> int | None:
 
 
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.services.queue_names import reject_queue_reset
-
     note_local_times(terminal, arguments.to)
     opening = reading if arguments.dry_run else writing
     with opening(arguments) as cluster:

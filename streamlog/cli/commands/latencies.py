@@ -1,10 +1,8 @@
 """Latency statistics: average, maximum and percentiles."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
-Percentiles = tuple[tuple[str, float], ...]
+type Percentiles = tuple[tuple[str, float], ...]
 
 
 class Latencies:

@@ -1,7 +1,5 @@
 """`streamlog restore`, `streamlog vacuum` and `streamlog repair`, which need the directory to themselves."""
 
-from __future__ import annotations
-
 import argparse
 
 import msgspec
@@ -10,6 +8,9 @@ from streamlog.cli.arguments import Commands, add_command, add_config
 from streamlog.cli.opening import reject_url, require_directory
 from streamlog.cli.terminal import Terminal, size
 from streamlog.errors.wording import plural
+lazy from streamlog.maintenance.repair import repair
+lazy from streamlog.maintenance.restore import restore
+lazy from streamlog.maintenance.vacuum import vacuum
 
 RESTORE = """\
 Verifies COPY, and then replaces the topics, offsets and state stores of the data directory in one
@@ -39,8 +40,6 @@ def add_parser(commands: Commands) -> None:
 
 
 def run_restore(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.maintenance.restore import restore
-
     reject_url(arguments.dir, "--dir")
     require_directory(arguments.copy, "COPY")
     report = restore(arguments.copy, arguments.dir, force=arguments.force)
@@ -52,8 +51,6 @@ def run_restore(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_vacuum(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.maintenance.vacuum import vacuum
-
     require_directory(arguments.dir)
     report = vacuum(arguments.dir, config=dict(arguments.config))
     if terminal.json:
@@ -66,8 +63,6 @@ def run_vacuum(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_repair(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.maintenance.repair import repair
-
     require_directory(arguments.dir)
     report = repair(arguments.dir)
     if terminal.json:

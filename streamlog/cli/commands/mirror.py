@@ -1,11 +1,9 @@
 """`streamlog mirror`: copy topics between directories and Kafka clusters, each record exactly once."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -21,11 +19,9 @@ from streamlog.cli.terminal import Terminal
 from streamlog.client.services.staleness import check_directory
 from streamlog.errors import ProducerFencedError
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.mirror.mirror_run import Mirror, MirrorReport
-    from streamlog.record import TopicPartition
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.mirror.mirror_run import Mirror, MirrorReport, open_source, open_target
+lazy from streamlog.record import TopicPartition
 
 DESCRIPTION: Final = """\
 SOURCE and TARGET are each a directory or kafka://host:port. Records keep their keys, values,
@@ -94,8 +90,6 @@ def add_parser(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Copy records until the end or a signal, then copy the committed offsets."""
-    from streamlog.connectors.mirror.mirror_run import Mirror, open_source
-
     _check(arguments)
     source_options = connection_options(arguments.source, arguments.source_config, "--source-config")
     target_options = connection_options(arguments.target, arguments.target_config, "--target-config")
@@ -129,8 +123,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def _opened_target(arguments: argparse.Namespace, options: dict[str, Any]) -> AbstractContextManager[Cluster]:
-    from streamlog.connectors.mirror.mirror_run import open_target
-
     path = directory_of(arguments.target)
     if arguments.dry_run or arguments.target.startswith(KAFKA):
         return open_target(arguments.target, dry_run=arguments.dry_run, **options)

@@ -5,12 +5,12 @@
 As in those tools, a megabyte is 2**20 bytes. Latencies have decimals because most are below a millisecond.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.cli.arguments import (
     Commands,
@@ -38,13 +38,13 @@ from streamlog.cli.opening import (
 from streamlog.cli.terminal import Terminal
 from streamlog.client.services.internals import internal_producer
 from streamlog.client.topics.topic import Topic
+from streamlog.config.tool_defaults import replicas_for
+from streamlog.dates import datetime
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 MEGABYTE: Final = 1 << 20
 REPORT_MS: Final = 5000
@@ -54,6 +54,7 @@ E2E_WARM_UP: Final = 50
 RECEIVE_US_MAX: Final = 30_000_000
 POLL_RECORDS_MAX: Final = 5000
 TOPIC: Final = "perf"
+REPLICAS_DEFAULT: Final = "--brokers, up to 3"
 
 
 def add_parser(commands: Commands) -> None:
@@ -123,7 +124,7 @@ def _add_produce(perf: Commands) -> None:
     produce.add_argument(
         "--seed", type=int, default=7, help="random seed for generating the records (default 7)"
     )
-    add_replication(produce)
+    add_replication(produce, REPLICAS_DEFAULT)
     add_sync(produce)
 
 
@@ -174,7 +175,7 @@ def _add_e2e(perf: Commands) -> None:
     e2e.add_argument(
         "--acks", choices=("all", "1", "0"), default="all", help="the producer's acks setting (default all)"
     )
-    add_replication(e2e)
+    add_replication(e2e, REPLICAS_DEFAULT)
     add_sync(e2e)
 
 
@@ -193,6 +194,20 @@ def _add_topic(parser: Parser) -> None:
         metavar="N",
         help="number of partitions if the topic is created (default 1)",
     )
+
+
+@contextmanager
+def _opened(arguments: argparse.Namespace, terminal: Terminal) -> Iterator[Cluster]:
+    """Open the cluster, and create the topic to write to if it is missing."""
+    reject_internal(arguments.topic)
+    if arguments.replication_factor is None and arguments.brokers is not None:
+        arguments.replication_factor = replicas_for(arguments.brokers)
+    with (
+        writing(arguments, create=True, owner="if possible") as cluster,
+        topic_to_write(cluster, arguments, create=True) as topic,
+    ):
+        _check_topic(topic, arguments, terminal)
+        yield cluster
 
 
 def _check_topic(topic: Topic, arguments: argparse.Namespace, terminal: Terminal) -> None:
@@ -217,13 +232,7 @@ def run_produce(arguments: argparse.Namespace, terminal: Terminal) -> int:
         for name in ("linger_ms", "batch_size")
         if getattr(arguments, name) is not None
     }
-    reject_internal(arguments.topic)
-    with (
-        writing(arguments, create=True, owner="if possible") as cluster,
-        topic_to_write(cluster, arguments, create=True) as topic,
-        Interrupts() as interrupts,
-    ):
-        _check_topic(topic, arguments, terminal)
+    with _opened(arguments, terminal) as cluster, Interrupts() as interrupts:
         run = ProduceRun(arguments, terminal, interrupts)
         with terminal.progress("sending", arguments.records, "records") as progress:
             with internal_producer(
@@ -428,8 +437,6 @@ def _report_consumed(
 
 def _format_timestamp(timestamp_ms: int) -> str:
     """Format a timestamp as yyyy-MM-dd HH:mm:ss:SSS, as Kafka's tool does."""
-    from datetime import datetime
-
     local_time = datetime.fromtimestamp(timestamp_ms / 1000, UTC).astimezone()
     return f"{local_time:%Y-%m-%d %H:%M:%S}:{timestamp_ms % 1000:03d}"
 
@@ -438,13 +445,7 @@ def _format_timestamp(timestamp_ms: int) -> str:
 
 
 def run_e2e(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    reject_internal(arguments.topic)
-    with (
-        writing(arguments, create=True, owner="if possible") as cluster,
-        topic_to_write(cluster, arguments, create=True) as topic,
-        Interrupts() as interrupts,
-    ):
-        _check_topic(topic, arguments, terminal)
+    with _opened(arguments, terminal) as cluster, Interrupts() as interrupts:
         latencies = EndToEnd(cluster, arguments, terminal, interrupts).run()
     if terminal.json:
         terminal.document(

@@ -1,7 +1,5 @@
 """`streamlog perf pipeline|compare`: benchmark a user's pipeline, and compare two saved results."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from collections.abc import Callable
@@ -28,6 +26,14 @@ from streamlog.cli.terminal import Terminal
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import platform
+lazy from streamlog.backends.local.opening import share_by_default
+lazy from streamlog.benchmarking.comparison import TOLERANCE
+lazy from streamlog.benchmarking.faults import crash_input_leader
+lazy from streamlog.benchmarking.harness import benchmark_pipeline
+lazy from streamlog.benchmarking.inputs import file_source
+lazy from streamlog.benchmarking.page import templates
+lazy from streamlog.benchmarking.results import BenchmarkResult
+lazy from streamlog.cli.commands.streams_program import applications_in, import_program
 
 DESCRIPTION: Final = """\
 PROGRAM is a Python file with Streams objects, FILE.py:NAME for one application or handler, or
@@ -115,10 +121,6 @@ def add_parsers(perf: Commands) -> None:
 
 
 def run_pipeline(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.benchmarking.faults import crash_input_leader
-    from streamlog.benchmarking.harness import benchmark_pipeline
-    from streamlog.benchmarking.page import templates
-
     for path in map(Path, filter(None, (arguments.save, arguments.html))):
         if path.is_dir() or not path.parent.is_dir():
             raise UsageError(f"cannot write {path}: expected a file in an existing directory")
@@ -148,9 +150,6 @@ def run_pipeline(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_compare(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.benchmarking.comparison import TOLERANCE
-    from streamlog.benchmarking.results import BenchmarkResult
-
     tolerance = TOLERANCE if arguments.tolerance is None else arguments.tolerance
     comparison = BenchmarkResult.load(arguments.result).compare(arguments.baseline, tolerance)
     _show(comparison, terminal)
@@ -172,8 +171,6 @@ def _option_value(text: str) -> Any:
 
 
 def _pipeline(arguments: argparse.Namespace, load: Callable[[str], Any]) -> Any:
-    from streamlog.cli.commands.streams_program import applications_in
-
     if arguments.exec is not None:
         words = shlex.shlex(arguments.exec, posix=True)
         words.whitespace_split = True
@@ -195,8 +192,6 @@ def _pipeline(arguments: argparse.Namespace, load: Callable[[str], Any]) -> Any:
 
 
 def _records(arguments: argparse.Namespace, load: Callable[[str], Any], stack: ExitStack) -> Any:
-    from streamlog.benchmarking.inputs import file_source
-
     if arguments.from_file is not None:
         return file_source(arguments.from_file, arguments.format, **file_options(arguments))
     if arguments.format or file_options(arguments):
@@ -218,9 +213,6 @@ def _named(reference: str, load: Callable[[str], Any]) -> Any:
 
 def _imported(path: str, stack: ExitStack) -> Any:
     """Import a program. Its directory is shared, because the same program may be running."""
-    from streamlog.backends.local.opening import share_by_default
-    from streamlog.cli.commands.streams_program import applications_in, import_program
-
     if not Path(path).is_file():
         raise CommandError(f"no such file: {path}")
     try:

@@ -6,11 +6,9 @@ that were produced with --key-file.
     Source --chunks--> lines, documents --RecordMaker--> records --Production--> the topic
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cli.arguments import (
     Commands,
@@ -37,10 +35,8 @@ from streamlog.client.topics.topic import Topic
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
 from streamlog.files.binary_files import implied_format
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.files.csv_options import CsvOptions
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.files.csv_options import CsvOptions, csv_options
 
 DESCRIPTION: Final = """\
 Reads stdin if FILE is omitted or is -. Each line is written as a record as soon as it is complete.
@@ -200,8 +196,6 @@ def _check_topic(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) 
 
 
 def _csv_options(arguments: argparse.Namespace) -> CsvOptions:
-    from streamlog.files.csv_options import csv_options  # too slow to import for every command
-
     options = file_options(arguments)
     if options.pop("envelopes", None) is not None and arguments.format != "json":
         raise UsageError("--no-envelopes requires --format json")

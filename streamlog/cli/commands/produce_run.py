@@ -6,13 +6,11 @@ the last stored line. The exceptions are Kafka clusters and directories with sev
 has its own request. Lines after the first failure may then be stored, and the message reports how many.
 """
 
-from __future__ import annotations
-
 import argparse
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -35,10 +33,13 @@ from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.files.csv_options import CsvOptions
+lazy from streamlog.cli.records.row_input import csv_entries, json_entries, parquet_entries
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.declarations.cell_types import takes_cell_types
+lazy from streamlog.client.reading.topic_types import TopicTypes
+lazy from streamlog.connectors.files.column_spellings import ColumnSpellings
+lazy from streamlog.files.column_states import ColumnStates
+lazy from streamlog.files.csv_options import CsvOptions
 
 GROUP_RECORDS_MAX: Final = 4096
 GROUP_BYTES_MAX: Final = 1 << 20
@@ -156,8 +157,6 @@ class Production:
             yield Entries([None], [bytes(content)], is_unterminated=True)
 
     def _rows(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        from streamlog.cli.records.row_input import csv_entries, parquet_entries
-
         if self._arguments.format == "parquet":
             runs = parquet_entries(source, chunks, self._continued_options(), self._interrupts)
         else:
@@ -171,11 +170,6 @@ class Production:
 
     def _continued_options(self) -> CsvOptions:
         """Return the options with which the next file starts from the columns that the topic has now."""
-        from streamlog.client.declarations.cell_types import takes_cell_types
-        from streamlog.client.reading.topic_types import TopicTypes
-        from streamlog.connectors.files.column_spellings import ColumnSpellings
-        from streamlog.files.column_states import ColumnStates
-
         if self._arguments.schema is not None or not takes_cell_types(self._cluster, self._topic):
             return self._csv_options
         types = TopicTypes.of(self._cluster, self._topic)
@@ -186,8 +180,6 @@ class Production:
         )
 
     def _documents(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        from streamlog.cli.records.row_input import json_entries
-
         for entries in json_entries(
             source, chunks, self._arguments.items, self._interrupts, self._line_bytes_max
         ):

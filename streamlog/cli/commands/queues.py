@@ -1,13 +1,11 @@
 """`streamlog queues list|describe|jobs|failed|retry|scheduled|cancel|purge|delete`."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import asdict
 
@@ -20,9 +18,19 @@ from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_re
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_names import queue_names
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.declarations.descriptions import declaration_of
+lazy from streamlog.client.queues.failed_jobs import (
+    described_failure,
+    failed_jobs,
+    find_failed,
+    letter_topic,
+    retry_failed,
+)
+lazy from streamlog.client.queues.listings import STATES, described_job, described_schedule
+lazy from streamlog.client.queues.names import place_in, position_in
+lazy from streamlog.client.queues.purging import purge, purge_chosen
+lazy from streamlog.values.described_values import readable
 
 FIGURES: Final = (
     "Waiting jobs could start now, and running ones are held by a consumer. Delayed jobs are scheduled for\n"
@@ -140,8 +148,6 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_jobs(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.listings import STATES, described_job
-
     states = [arguments.state] if arguments.state else STATES
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
@@ -191,8 +197,6 @@ def _job_cells(terminal: Terminal, job: dict[str, Any]) -> dict[str, object]:
 
 
 def run_failed(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.failed_jobs import described_failure, failed_jobs, find_failed, letter_topic
-
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
         letters = failed_jobs(cluster, name, letter_topic(cluster, name))
@@ -240,8 +244,6 @@ def _print_failure(terminal: Terminal, job: dict[str, Any]) -> None:
 
 
 def run_retry(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.failed_jobs import retry_failed
-
     with writing(arguments) as cluster:
         [name] = _names(cluster, arguments)
         retried, skipped = retry_failed(cluster, name, arguments.jobs or None)
@@ -255,8 +257,6 @@ def run_retry(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_scheduled(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.listings import described_schedule
-
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
         contents = _Contents(cluster)
@@ -299,8 +299,6 @@ def run_cancel(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_purge(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.queues.purging import purge, purge_chosen
-
     kinds = [kind for kind in PURGED if getattr(arguments, kind)]
     with writing(arguments) as cluster:
         [name] = _names(cluster, arguments)
@@ -319,8 +317,6 @@ def run_purge(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def _failed_job(text: str) -> str:
-    from streamlog.client.queues.names import place_in, position_in
-
     if place_in(text) is None and position_in(text) is None:
         raise argparse.ArgumentTypeError(
             f"expected TOPIC-PARTITION@OFFSET or PARTITION@OFFSET as `queues failed` lists them, not {text!r}"
@@ -332,8 +328,6 @@ class _Contents:
     """Converts the keys and values of jobs to text."""
 
     def __init__(self, cluster: Cluster) -> None:
-        from streamlog.client.declarations.descriptions import declaration_of
-
         self._declaration_of = cache(partial(declaration_of, cluster))
 
     def stored(self, topic: str | None, key: bytes | None, value: bytes | None) -> dict[str, str | None]:
@@ -342,8 +336,6 @@ class _Contents:
 
     def readable(self, topic: str | None, key: bytes | None, value: bytes | None) -> dict[str, str | None]:
         """Like `stored`, but show the binary formats of a declared topic as JSON."""
-        from streamlog.values.described_values import readable
-
         if topic and (declared := self._declaration_of(topic)) is not None:
             key, value = readable(key, declared.key), readable(value, declared.value)
         return self.stored(topic, key, value)

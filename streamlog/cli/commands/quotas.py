@@ -1,7 +1,5 @@
 """`streamlog quotas list|alter`: manage the quotas of Kafka clients."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`streamlog schemas`: list, register, check and delete the schemas in the registry."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any, Final
 

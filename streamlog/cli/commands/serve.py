@@ -1,10 +1,8 @@
 """`streamlog serve`: serve a directory to Kafka clients over the Kafka protocol."""
 
-from __future__ import annotations
-
 import argparse
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 from streamlog.backends.local.kinds import shared_directory_of
@@ -20,9 +18,8 @@ from streamlog.config.cluster_config import ClusterConfig
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadWaiter
 from streamlog.storage.guests import live_guests
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.wire.security.users import read_users
 
 PORT_DEFAULT = 9092
 REGISTRY_PORT_DEFAULT = 8081
@@ -136,8 +133,6 @@ def _add_console(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.wire.security.users import read_users  # only this command needs cryptography
-
     if arguments.directory:
         if arguments.dir != DIRECTORY_DEFAULT:
             raise UsageError(

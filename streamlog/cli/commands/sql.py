@@ -1,7 +1,5 @@
 """`streamlog sql`: query topics with SQL and print the result as a table, JSON or CSV."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys
@@ -10,19 +8,21 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import pairwise
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
 from streamlog.cli.arguments import Commands, add_command, add_kafka_config
 from streamlog.cli.commands.sql_output import write, write_warnings
-from streamlog.cli.following import watching_directory
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.cli.commands.sql_prompt import run_prompt, use_readline
+lazy from streamlog.cli.following import watching_directory
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.lexer import TEXT_CHARS_MAX, words_of
+lazy from streamlog.sql.parsing.parser import parse
+lazy from streamlog.sql.session import script_results
 
 COMPLETION_SOURCES_MAX: Final = 8
 WRITING: Final = ("CREATE", "ALTER", "DROP", "INSERT", "PAUSE", "RESUME", "TERMINATE")
@@ -82,8 +82,6 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _run_script(cluster: Cluster, text: str, values: list[Any], format: str, terminal: Terminal) -> Rows:
     """Run statements, print the table of each query, and return what remains to be printed of the last result."""
-    from streamlog.sql.session import script_results
-
     last, has_table = Rows([], []), False
     for number, rows in enumerate(script_results(cluster, text, values)):
         write_warnings(last.warnings, terminal, set())
@@ -126,14 +124,10 @@ def _keep_running(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _read(file: TextIO) -> str:
     """Read at most one character more than the parser accepts, since the input may be endless."""
-    from streamlog.sql.lexer import TEXT_CHARS_MAX
-
     return file.read(TEXT_CHARS_MAX + 1)
 
 
 def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> int:
-    from streamlog.cli.commands.sql_prompt import run_prompt, use_readline
-
     # The cluster is reopened for each statement, so the prompt keeps the variables.
     variables: list[tuple[str, str]] = []
 
@@ -201,9 +195,6 @@ def _cluster_for(text: str, arguments: argparse.Namespace) -> Iterator[Any]:
 
 def _writes(text: str) -> bool:
     """Return whether any statement needs write access. Raise SqlError for a syntax error."""
-    from streamlog.sql.lexer import words_of
-    from streamlog.sql.parsing.parser import parse
-
     if "${" not in text:  # Variables are substituted only while the statements run.
         parse(text)
     words = [";", *(word.upper for word in words_of(text))]

@@ -4,11 +4,9 @@ Columns are as wide as their content. If the terminal is too narrow, long values
 enough, each row is printed as a block of `column  value` lines.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
-from datetime import date, time, timedelta
+from datetime import time, timedelta
 from textwrap import wrap
 from typing import Any, Final
 
@@ -16,9 +14,11 @@ import msgspec
 
 from streamlog.cli.terminal import Terminal, is_number, show
 from streamlog.client.rows import ResultWarning, Rows
+from streamlog.dates import date
 from streamlog.errors.wording import plural, readable
-from streamlog.files.csv_cells import csv_row
 from streamlog.values.numbers import with_finite_numbers
+lazy from streamlog.files.csv_cells import csv_row
+lazy from streamlog.sql.functions.types import STRING, cast
 
 MIN_WIDTH: Final = 16
 """The minimum width of a column whose values are wrapped."""
@@ -123,8 +123,6 @@ def cell(value: Any) -> str | None:
 
 
 def _text(value: Any) -> Any:
-    from streamlog.sql.functions.types import STRING, cast
-
     return cast(value, STRING)
 
 

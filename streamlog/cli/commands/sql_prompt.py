@@ -1,16 +1,19 @@
 """The interactive prompt of `streamlog sql`, with history and completion if readline is available."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+lazy from atexit import register
 
 from streamlog.cli.terminal import Terminal, print_error
 from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
+lazy from streamlog.sql.functions.aggregates import AGGREGATES
+lazy from streamlog.sql.functions.registry import FUNCTIONS
+lazy from streamlog.sql.parsing.expression_parser import RESERVED
+lazy from streamlog.sql.parsing.parser import STATEMENTS
 
 HISTORY: Final = Path("~/.streamlog_history")
 HISTORY_LINES: Final = 1_000
@@ -51,8 +54,6 @@ def use_readline(names: Callable[[str], list[str]]) -> None:
         import readline
     except ImportError:
         return
-    from atexit import register
-
     history = str(HISTORY.expanduser())
     with suppress(OSError):
         readline.read_history_file(history)
@@ -77,11 +78,6 @@ def _save_history(readline: Any, history: str) -> None:
 
 def completions(word: str, names: list[str]) -> list[str | None]:
     """Return the completions of `word`, followed by None as readline expects."""
-    from streamlog.sql.functions.aggregates import AGGREGATES
-    from streamlog.sql.functions.registry import FUNCTIONS
-    from streamlog.sql.parsing.expression_parser import RESERVED
-    from streamlog.sql.parsing.parser import STATEMENTS
-
     words = [*sorted({*STATEMENTS, *RESERVED}), *sorted({*AGGREGATES, *FUNCTIONS})]
     begins = re.compile(re.escape(word), re.IGNORECASE)
     own = [name for name in names if begins.match(name)]  # for `lo`, prefer the topic logs to LOG

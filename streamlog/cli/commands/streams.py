@@ -1,11 +1,10 @@
 """`streamlog streams [list]|run|describe|reset|delete`: manage stream processing applications."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from tempfile import TemporaryDirectory
 
 import msgspec
 
@@ -17,9 +16,14 @@ from streamlog.cli.terminal import Terminal
 from streamlog.client.handles import OMITTED
 from streamlog.errors.wording import plural
 from streamlog.runtime import ThreadedRuntime, platform
-
-if TYPE_CHECKING:
-    from streamlog.client.report import Report
+lazy from streamlog.cli.commands.streams_program import applications
+lazy from streamlog.cli.commands.streams_reports import combined_reports, saving_measurements
+lazy from streamlog.cli.commands.streams_workers import run_workers
+lazy from streamlog.client.report import Report
+lazy from streamlog.client.services.flow_registry import components
+lazy from streamlog.streams.deletion import delete_application, kind_of_program
+lazy from streamlog.streams.running.main_loop import ThreadedRun
+lazy from streamlog.streams.running.reset import has_replayable_input
 
 LIST = "list streams applications with their lag and state stores"
 LIST_DESCRIPTION = """\
@@ -124,8 +128,6 @@ def _add_reset(streams: Any) -> None:
 
 
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.services.flow_registry import components
-
     with reading(arguments) as cluster:
         topics, found = cluster.topics, []
         errors = {each.name: each.error for each in components(cluster).values() if each.error}
@@ -167,9 +169,6 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.commands.streams_program import applications
-    from streamlog.cli.commands.streams_reports import saving_measurements
-
     with applications(arguments.program, arguments.dir) as found:
         if arguments.workers:
             reports = _run_in_workers(found, arguments, terminal)
@@ -186,11 +185,6 @@ def run_run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _run_in_workers(found: list[Any], arguments: argparse.Namespace, terminal: Terminal) -> list[Report]:
     """Run the applications in worker processes. With `--report`, return their combined reports."""
-    from tempfile import TemporaryDirectory
-
-    from streamlog.cli.commands.streams_reports import combined_reports
-    from streamlog.cli.commands.streams_workers import run_workers
-
     options = ["--stop-at-end"] * arguments.stop_at_end + ["--debug"] * arguments.debug
     command = ["streams", "run", arguments.program, "--until-stdin-ends", *options]
     terminal.note(
@@ -207,8 +201,6 @@ def _run_in_workers(found: list[Any], arguments: argparse.Namespace, terminal: T
 
 def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool) -> None:
     """Run each application in its own thread. If one fails, stop them all."""
-    from streamlog.streams.running.main_loop import ThreadedRun
-
     runtime = ThreadedRuntime()
     changed = runtime.waiter()
     running_apps = [ThreadedRun(app.program, stop_at_end) for app in found]
@@ -251,8 +243,6 @@ def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool)
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.commands.streams_program import applications
-
     with applications(arguments.program, arguments.dir) as found:
         descriptions = {app.name: app.describe() for app in found}
         if arguments.svg:
@@ -271,8 +261,6 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_plan(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.commands.streams_program import applications
-
     with applications(arguments.program, arguments.dir) as found:
         plans = [app.plan() for app in found]
     if terminal.json:
@@ -284,8 +272,6 @@ def run_plan(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_accept(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.commands.streams_program import applications
-
     name = arguments.name
     with applications(arguments.program, arguments.dir) as found:
         named = [app for app in found if any(finding.name == name for finding in app.plan().findings)]
@@ -297,9 +283,6 @@ def run_accept(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.commands.streams_program import applications
-    from streamlog.streams.running.reset import has_replayable_input
-
     with applications(arguments.program, arguments.dir) as found:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
@@ -315,8 +298,6 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.streams.deletion import delete_application, kind_of_program
-
     name = arguments.name
     with writing(arguments) as cluster:
         kind = kind_of_program(cluster, name)

@@ -1,7 +1,5 @@
 """Import a Python program as a module and find the `Streams` objects at its top level."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

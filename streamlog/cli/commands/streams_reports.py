@@ -4,8 +4,6 @@ Each worker writes one file to a temporary directory when it exits. The parent r
 have exited.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

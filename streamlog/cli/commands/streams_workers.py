@@ -5,8 +5,6 @@ the brokers. A worker that dies is restarted. Workers exit when their stdin pipe
 this process is killed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

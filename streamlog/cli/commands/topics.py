@@ -1,7 +1,5 @@
 """`streamlog topics create|list|describe|delete|alter|delete-records|compact`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable
@@ -31,6 +29,8 @@ from streamlog.client.topics.topic import Topic, record_counts
 from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
+lazy from streamlog.client.declarations.descriptions import description_of
+lazy from streamlog.client.declarations.holds import describe_holds
 
 CONFIG_HELP = "a Kafka topic option, such as retention.ms=3600000 (may be repeated)"
 BEFORE_HELP = f"latest (keep none), {END_HELP}"
@@ -214,11 +214,6 @@ def _summary(cluster: Cluster, topic: Topic, arguments: argparse.Namespace) -> d
 
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.declarations.descriptions import (
-        description_of,  # too slow to import for every command
-    )
-    from streamlog.client.declarations.holds import describe_holds
-
     with reading(arguments) as cluster:
 
         def describe(topic: Topic) -> dict[str, Any]:
@@ -396,8 +391,6 @@ def _offset_of(cluster: Cluster, partition: Partition, position: Start) -> int:
 
 
 def run_compact(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.client.declarations.holds import describe_holds
-
     with writing(arguments) as cluster:
         topics = [topic_of(cluster, name, arguments.dir, suggest_create=False) for name in arguments.topics]
         freed = {

@@ -1,9 +1,7 @@
 """`streamlog transactions list|describe`: show transactional IDs and their open transactions."""
 
-from __future__ import annotations
-
 import argparse
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.cli.arguments import Commands, add_command, add_family
 from streamlog.cli.failures import CommandError
@@ -12,10 +10,8 @@ from streamlog.cli.terminal import Terminal, duration, when
 from streamlog.core.transaction.transaction import STATE_NAMES, State
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime.clock import SystemClock
-
-if TYPE_CHECKING:
-    from streamlog.backends.local.reader_cluster import ReaderCluster
-    from streamlog.core.transaction.transaction import TransactionState
+lazy from streamlog.backends.local.reader_cluster import ReaderCluster
+lazy from streamlog.core.transaction.transaction import TransactionState
 
 LIST: Final = """\
 States:

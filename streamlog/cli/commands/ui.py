@@ -1,7 +1,5 @@
 """`streamlog ui`: serve the web console for a directory or a Kafka cluster."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from contextlib import ExitStack
@@ -13,6 +11,7 @@ from streamlog.cli.interrupts import wait_for_signal
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import ClusterLockedError
+lazy from streamlog.ui.console import Console
 
 DESCRIPTION: Final = """\
 Prints the address of a console that shows messages, topics, consumer lag, the data flow, SQL, brokers,
@@ -73,8 +72,6 @@ def _open(arguments: argparse.Namespace, terminal: Terminal, stack: ExitStack) -
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.ui.console import Console
-
     if arguments.directory:
         if arguments.dir != DIRECTORY_DEFAULT:
             raise UsageError(

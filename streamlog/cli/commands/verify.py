@@ -3,8 +3,6 @@
 The command works while another process owns the directory.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 
@@ -14,6 +12,7 @@ from streamlog.cli.opening import require_directory
 from streamlog.cli.terminal import Terminal, duration, size
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import SystemClock
+lazy from streamlog.cluster.readonly.verification import verify_directory
 
 DESCRIPTION = """\
 Checks the CRC, header, offsets and timestamps of every batch, and each checkpoint against its log.
@@ -29,8 +28,6 @@ def add_parser(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cluster.readonly.verification import verify_directory
-
     require_directory(arguments.dir)
     clock = SystemClock()
     started_ms = clock.monotonic_ms()

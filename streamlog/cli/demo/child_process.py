@@ -7,13 +7,11 @@ journal before committing them. Records that a killed process read but did not c
 next process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -23,9 +21,7 @@ from streamlog.client.services.internals import internal_producer
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import ThreadedRuntime, thread_pool
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "logs"
 GROUP: Final = "archive"
@@ -34,7 +30,7 @@ BURSTS: Final = 350
 """The number of bursts in which the lines are written, unless --fast is given."""
 BURST_LINES_MAX: Final = 500
 
-Steps = tuple[tuple[float, str, str], ...]
+type Steps = tuple[tuple[float, str, str], ...]
 FIRST_RUN: Final[Steps] = (
     *((0.10, "reader-1", "joins"), (0.20, "reader-2", "joins"), (0.32, "reader-3", "joins")),
     *((0.42, "reader-2", "leaves"), (0.65, "reader-2", "joins"), (2, "", "")),  # the last step never finishes

@@ -8,13 +8,11 @@
 Ctrl-C stops the demo between two steps: it removes the faults, stops the threads and closes the cluster.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
@@ -29,9 +27,7 @@ from streamlog.cluster.replica_logs import checksums, replica_logs
 from streamlog.errors import PreferredLeaderNotAvailableError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import thread_pool
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 DESCRIPTION: Final = """\
 Three brokers run in this process. Producers write to a topic with three replicas (acks=all) and a consumer
@@ -65,8 +61,8 @@ WAIT_MS: Final = 20_000
 HOLD_MS: Final = 1_500
 HOLD_FAST_MS: Final = 150
 
-Position = tuple[int, int]
-PositionedRecord = tuple[Position, tuple[bytes, int]]
+type Position = tuple[int, int]
+type PositionedRecord = tuple[Position, tuple[bytes, int]]
 """A record's partition and offset, its key, and its number in the order in which its producer sent it."""
 
 

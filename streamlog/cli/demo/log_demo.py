@@ -7,8 +7,6 @@ this process                                   child process (`child_process`)
   compares input, log and deliveries
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

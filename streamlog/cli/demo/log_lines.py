@@ -1,7 +1,5 @@
 """The demo's input: generated log lines of a fictional shop, or the user's files, keyed by component."""
 
-from __future__ import annotations
-
 import os
 import random
 from hashlib import sha256

@@ -7,8 +7,6 @@ clicks --> per_page (SQL), fraud-check (a group that is slow at times)
 app-logs (source) --> logs --> search-index (a sink whose server is unavailable at times)
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterator
@@ -16,7 +14,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from importlib.util import find_spec
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -25,9 +23,6 @@ from streamlog.client.services.internals import end_faults, internal_producer
 from streamlog.errors import StreamlogError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.formatting import timestamp
-
-if TYPE_CHECKING:
-    from typing import Self
 
 TICK_MS: Final = 200
 HISTORY_MS: Final = 40_000

@@ -1,7 +1,5 @@
 """`streamlog demo ui`: run an online shop on three brokers, with the web console."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Final
 
@@ -13,6 +11,7 @@ from streamlog.cli.opening import require_new
 from streamlog.cli.terminal import Terminal
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.http_server import require
+lazy from streamlog.cli.demo.shop import Shop
 
 DESCRIPTION: Final = """\
 Three brokers, a streams application, a SQL query, two consumer groups and three connectors process the
@@ -45,8 +44,6 @@ def add_parser(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    from streamlog.cli.demo.shop import Shop
-
     require("flask", "the web console", "ui")
     location = ":memory:shop" if arguments.dir is DIRECTORY_DEFAULT else str(arguments.dir)
     if arguments.dir is not DIRECTORY_DEFAULT:

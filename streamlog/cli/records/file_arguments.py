@@ -1,7 +1,5 @@
 """The flags for reading CSV and JSON files, shared by `produce` and `connect`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from typing import Any, Final

@@ -12,8 +12,6 @@ as {"base64": "..."}, and a null one as null. The other formats print the word "
 console consumer does, except that `raw` prints nothing.
 """
 
-from __future__ import annotations
-
 from argparse import ArgumentTypeError
 from base64 import b64encode
 from collections.abc import Callable, Iterable
@@ -34,7 +32,7 @@ PRODUCE_FORMATS: Final = ("value", "json", "key-value", "csv", "parquet")
 
 _encode_json = msgspec.json.Encoder().encode
 
-Format = Callable[[Iterable[Record]], bytes]
+type Format = Callable[[Iterable[Record]], bytes]
 
 
 def record_format(text: str) -> str:

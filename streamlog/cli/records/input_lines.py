@@ -5,8 +5,6 @@ byte ends a line: `\\r`, NUL and invalid UTF-8 are part of it. A last line witho
 the LINE_END header, so that writing the values out again reproduces the input exactly.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator

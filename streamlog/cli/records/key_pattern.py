@@ -1,7 +1,5 @@
 """`--key-regex`: extract a record's key from a line with a regular expression."""
 
-from __future__ import annotations
-
 import re
 from unicodedata import normalize
 

@@ -1,7 +1,5 @@
 """Parse start and end positions: earliest, latest, an offset, a count from the end or a time."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The destinations of `consume`: stdout, or a directory with one file per key."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

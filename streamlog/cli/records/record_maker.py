@@ -1,7 +1,5 @@
 """Convert the input of `produce` to records according to the command-line options."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable
@@ -13,11 +11,18 @@ from streamlog.cli.records.input_lines import UNTERMINATED
 from streamlog.cli.records.key_pattern import KeyPattern
 from streamlog.cli.records.schema_input import Encode
 from streamlog.files.documents import Entries
-from streamlog.files.json_records import BadLine, DecodedRecord, local_time_note, parse_json, resembles_record
+from streamlog.files.json_records import (
+    LOCATION,
+    BadLine,
+    DecodedRecord,
+    local_time_note,
+    parse_json,
+    resembles_record,
+)
 from streamlog.record import Headers, Record
 from streamlog.values.branches import without_tags
 
-Pair = tuple[bytes | None, bytes | None]
+type Pair = tuple[bytes | None, bytes | None]
 _FRAME_BYTES: Final = 5
 """The size of the schema id with which registered data begins."""
 _NO_KEY: Final = "the topic is compacted, so every record needs a key, and this line has none"
@@ -140,9 +145,14 @@ class RecordMaker:
     def _note_time(self, text: str, milliseconds: int) -> None:
         self.time_note = self.time_note or local_time_note(text, milliseconds)
 
-    def _note_envelope(self, fields: str) -> None:
+    def _note_envelope(self, fields: list[str]) -> None:
+        if dropped := [field for field in fields if field in LOCATION]:
+            raise BadLine(
+                f"the object has only the fields {', '.join(fields)}, so it may be a row or describe a record. To store "
+                f"it whole, add --no-envelopes. To store only its value, remove {' and '.join(dropped)}"
+            )
         self.envelope_warning = (
-            f"has objects with only the fields {fields}, which were read as records: only their "
+            f"has objects with only the fields {', '.join(fields)}, which were read as records: only their "
             '"value" became the record\'s value. Use --no-envelopes to store such objects whole'
         )
 

@@ -1,7 +1,5 @@
 """Read the CSV, JSON and Parquet input of `produce` with the readers that the file connector uses."""
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

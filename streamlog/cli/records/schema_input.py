@@ -1,12 +1,10 @@
 """Read schema files, and convert the input of `produce` to registered data or to the formats of a declared topic."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -16,10 +14,11 @@ from streamlog.files import content_of
 from streamlog.files.column_types import types_of
 from streamlog.files.json_records import BadLine
 from streamlog.record import Headers
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.declarations.typed_input import TypedInput
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.declarations.descriptions import declarations_of
+lazy from streamlog.client.declarations.typed_input import TypedInput
+lazy from streamlog.files.declared_input import typed_cells
+lazy from streamlog.schemas.registry import registry_of
 
 TYPES: Final = ("AVRO", "PROTOBUF", "JSON")
 _AVRO_TYPES: Final = ("record", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
@@ -30,7 +29,7 @@ _JSON_KEYWORDS: Final = {
 _READ_BYTES_MAX: Final = 1 << 20
 """More than the registry accepts, so that it reports its own limit."""
 
-Encode = Callable[[bytes, Headers], bytes]
+type Encode = Callable[[bytes, Headers], bytes]
 
 
 def add_schema_arguments(parser: argparse.ArgumentParser) -> None:
@@ -101,14 +100,8 @@ def _declared_encoder(typed: TypedInput) -> Encode:
 
 def encoder(cluster: Cluster, arguments: argparse.Namespace, is_key: bool) -> Encode | None:
     """Return the function that converts a key or value, as an option or a declaration asks. It raises BadLine."""
-    from streamlog.files.declared_input import typed_cells
-
     given = arguments.key_schema if is_key else arguments.schema
     if given is None:
-        # These are too slow to import for every command.
-        from streamlog.client.declarations.descriptions import declarations_of
-        from streamlog.client.declarations.typed_input import TypedInput
-
         if arguments.raw or not (declarations := declarations_of(cluster, arguments.topic)):
             return None
         has_cells = arguments.format == "csv" and not is_key
@@ -116,8 +109,6 @@ def encoder(cluster: Cluster, arguments: argparse.Namespace, is_key: bool) -> En
         if typed.format != "schema":
             return _declared_encoder(typed) if typed.is_checked else None
     subject = f"{arguments.topic}-{'key' if is_key else 'value'}"
-    from streamlog.schemas.registry import registry_of
-
     registry = registry_of(cluster)
     version: Any = "latest"
     if given and (Path(given).is_file() or given.endswith((".avsc", ".json"))):

@@ -5,8 +5,6 @@ copied. No newline is added. The escapes `\\n`, `\\t`, `\\r`, `\\0`, `\\xHH` and
 so the shell does not have to expand them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

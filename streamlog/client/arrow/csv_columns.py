@@ -4,8 +4,6 @@ An Arrow column has one type, but the records of a topic can differ. Every block
 any is converted. A column whose records do not agree on a type keeps its original strings, with a warning.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator, Sequence
 from importlib import import_module
@@ -22,7 +20,7 @@ from streamlog.files.arrow_types import (
 )
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.typed_columns import BatchTypes, typed_column
-from streamlog.values.inference import column_kind, promoted
+from streamlog.values.inference import column_kind, kinds_of, promoted
 from streamlog.values.numbers import digits_of, is_altered
 
 _INTEGER_DIGITS: Final = 19
@@ -76,6 +74,8 @@ class CsvColumns:
         values = typed_column(name, types, cells.unique().to_pylist())
         if str in set(map(type, values)):
             return "string"
+        if kinds_of(values) == {"timestamptz"}:  # a native timestamp may have an offset
+            return "timestamptz"
         if types.types[name] in ("integer", "decimal") and is_altered(
             values, [promoted(value, "double") for value in values]
         ):

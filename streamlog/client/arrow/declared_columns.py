@@ -4,8 +4,6 @@ A class states neither the digits of a decimal nor whether a datetime has a zone
 all of them are observed before any is converted.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 from importlib import import_module
@@ -29,7 +27,7 @@ from streamlog.values.numbers import digits_of
 from streamlog.values.shapes import TypeShape, from_json
 from streamlog.values.times import timestamp_of
 
-_Fields = list[tuple[Any, list[Any]]]
+type _Fields = list[tuple[Any, list[Any]]]
 """For each field, its array and the cells that decide its type, or else None and all its cells."""
 
 
@@ -44,7 +42,7 @@ class DeclaredColumn:
         self.is_typed = shape.kind != "any"
         self.needs_records = self._shape.contains("decimal", "local")
         self._is_text = encoding.format == "text" and shape.kind in ("string", "uuid")
-        self._columns = DescribedColumns(encoding)
+        self._columns = DescribedColumns(encoding, ignores_others=True)
         self._declared = self._shape.fields
         self._kept: dict[int, tuple[object, _Fields]] = {}
         """The observed batches by their `id`. Each entry holds its batch, so that the `id` stays unique."""
@@ -181,7 +179,6 @@ def _cast(array: Any, kind: Any) -> Any:
 
 
 def _have_arrays(fields: _Fields) -> bool:
-    # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.14.
     return all(array is not None for array, _ in fields)
 
 

@@ -16,18 +16,15 @@ Invariants:
  5. A conversion error reports the offset of the first record that cannot be converted.
 """
 
-from __future__ import annotations
-
 import warnings
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from datetime import datetime
 from functools import cache
 from importlib import import_module
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -40,6 +37,7 @@ from streamlog.client.arrow.declared_columns import (
 from streamlog.client.arrow.shapes import applied
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.declarations.descriptions import description_of, descriptions_of, source_tables_of
+from streamlog.client.declarations.tables import declared_key, is_table
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
 from streamlog.client.reading.committed_records import decided_spans
@@ -53,6 +51,7 @@ from streamlog.client.serde import Serde, TypedSerde
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
 from streamlog.columns import FIELDS, Columns
+from streamlog.dates import datetime
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
@@ -63,16 +62,15 @@ from streamlog.files.source_tables import AddedColumns
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
-from streamlog.values.descriptions import TABLE, Description
+from streamlog.values.descriptions import Description
 from streamlog.values.equal_keys import Identities, as_stored, key_identities
 from streamlog.values.inference import INTEGERS, MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.keys import written_key
 from streamlog.values.numbers import DECODER, ENCODER
 from streamlog.values.shapes import with_floats
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.schemas.arrow import RegisteredColumns
 
 RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
 GROUP_BYTES: Final = 1 << 19
@@ -86,7 +84,7 @@ _ADVICE: Final = {
 }
 _decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
-Newest = dict[int, dict[int, bytes]]
+type Newest = dict[int, dict[int, bytes]]
 """The key of each row, by partition and offset."""
 
 
@@ -102,7 +100,7 @@ class TopicView:
         key: str,
         start: int | datetime | None,
         end: int | datetime | None,
-        latest: bool,
+        latest: bool | None,
         skip_resent: bool = False,
         *,
         cluster: ClusterClients | None = None,
@@ -126,7 +124,8 @@ class TopicView:
         self._make_consumer = make_consumer
         self._cluster = cluster
         self._topic_ids = topic_ids(cluster, [name]) if cluster is not None else {}
-        self._latest = latest
+        self._is_table = latest is not False and cluster is not None and is_table(cluster, name, formats)
+        self._latest = self._is_table if latest is None else latest
         self._partitions = count
         self._skips_resent = skip_resent
         self._topic_types = TopicTypes(make_consumer, name, count)
@@ -136,11 +135,9 @@ class TopicView:
         self._mixed: set[Path] = set()
         self._large: set[Path] = set()  # the fields with numbers that a double might round
         self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
-        self._registered: Any = None
-        if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
-            self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
-                self._arrow, cluster, name
-            )
+        self._registered: RegisteredColumns | None = None
+        if cluster is not None and may_have_schemas(cluster):
+            self._registered = RegisteredColumns(self._arrow, cast(Any, cluster), name)
         self._no_records = Columns(name, 0, [], [], [], [], [])
         self._schema = self._block(self._no_records).schema
         self._views = LogFollower(cluster, name).views()[1] if cluster is not None and end is None else None
@@ -151,7 +148,7 @@ class TopicView:
         """The committed offsets after an open transaction, which count only for the latest records."""
         self._expired = range(0)
         self._key_identities: Identities = as_stored
-        if latest and cluster is not None:
+        if self._latest and cluster is not None:
             self._select_current_rows(cluster, name, start, end)
         empty = (
             self._registered.empty()
@@ -169,11 +166,9 @@ class TopicView:
 
     def _select_current_rows(self, cluster: ClusterClients, name: str, start: object, end: object) -> None:
         """Apply the rules of a table's lookups: decode keys, read past open transactions, and omit expired rows."""
-        description = description_of(cluster, name) or Description()
-        if description.kind == TABLE:
+        if self._is_table:
             self._expired = RetentionLimits(cluster, name).expired_times()
-            if description.is_declared:
-                self._key_identities = key_identities(description.key) or as_stored
+            self._key_identities = key_identities(declared_key(cluster, name)) or as_stored
         if is_remote(cluster):
             return
         partitions = [TopicPartition(name, number) for number in range(self._partitions)]
@@ -229,8 +224,9 @@ class TopicView:
         """Find all registered schemas and declared types first, because a late record may add or widen columns."""
         needs_records = any(column.needs_records for column in self._declared.values())
         for group in _grouped(parts) if self._registered or needs_records else ():
-            for part in group if self._registered else ():
-                self._registered.observe(part)
+            if self._registered:
+                for part in group:
+                    self._registered.observe(part)
             for side, column in self._declared.items():
                 batches = [(part.keys if side == "key" else part.values) or [] for part in group]
                 column.observe(batches, keeps_arrays)

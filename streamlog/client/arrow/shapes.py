@@ -1,7 +1,5 @@
 """Prepare the values of registered schemas and declared classes for their Arrow types."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.values.shapes import Convert, TypeShape, to_json

@@ -8,12 +8,10 @@ sooner in int32, and a map is not read back as a dict. There the declared types 
 and to the precision of decimals.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final, Protocol
@@ -21,8 +19,9 @@ from uuid import UUID
 
 import msgspec
 
-from streamlog.files.arrow_types import DECIMAL128_DIGITS, SQL_TYPES, decimal_type, named_type
-from streamlog.values.inference import KINDS, MIXED, common_kind, nested_columns
+from streamlog.dates import date, datetime
+from streamlog.files.arrow_types import ARROW_TYPES, DECIMAL128_DIGITS, SQL_TYPES, decimal_type, named_type
+from streamlog.values.inference import KINDS, MIXED, common_kind, kinds_of, nested_columns
 
 _SCALARS: Final[dict[str, set[type]]] = {
     "BOOLEAN": {bool}, "INTEGER": {int}, "BIGINT": {int}, "DOUBLE": {int, float}, "STRING": {str}, "BYTES": {bytes},
@@ -53,7 +52,7 @@ def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_stri
     """Build an array with the `pyarrow` module `arrow`. Unless `is_strict`, inferred types take precedence."""
     invalid = (arrow.ArrowException, OverflowError, TypeError)
     classes = [set(map(type, column)) for _, column in nested_columns(values)]
-    if UUID in chain(*classes):  # Their SQL type is STRING.
+    if UUID in chain(*classes):  # They are exported as strings.
         return array_of(arrow, _with_uuid_strings(values), declared, is_strict)
     if declared is not None and declared.contains("DOUBLE") and Decimal in chain(*classes):
         # The average of DECIMAL values is exact until here. `Rows.arrow` keeps it if a decimal128 can hold it.
@@ -123,7 +122,8 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_s
         "BIGINT" if declared.may_overflow or (declared.name == "INTEGER" and not is_strict) else declared.name
     )
     if name in _SCALARS and kinds <= _SCALARS[name]:
-        return named_type(arrow, SQL_TYPES[name])
+        has_zone = name == "TIMESTAMP" and "timestamptz" in kinds_of(present)
+        return named_type(arrow, ARROW_TYPES["timestamptz"] if has_zone else SQL_TYPES[name])
     if name == "DECIMAL" and kinds <= {int, Decimal} and (declared.precision is not None or not present):
         precision = min(declared.precision or DECIMAL128_DIGITS, DECIMAL128_DIGITS)
         return decimal_type(arrow, precision, min(declared.scale or 0, DECIMAL128_DIGITS))

@@ -1,16 +1,13 @@
 """The addresses of a test cluster, and the environment variables that pass them to the code under test."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from streamlog.client.cluster.listening import mark_temporary
 from streamlog.errors import ConfigError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _ATTRIBUTES: Final = {"bootstrap": "kafka_bootstrap", "registry": "schema_registry_url"}
@@ -24,6 +21,7 @@ class Addresses:
     """
 
     def __init__(self, cluster: Cluster) -> None:
+        mark_temporary(cluster)
         self.cluster = cluster
 
     @cached_property

@@ -5,8 +5,6 @@
 The faults are implemented in `cluster.lifecycle`. Network faults are injected with `cluster.network`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -20,9 +18,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
 )
 from streamlog.errors.wording import invalid_argument
-
-if TYPE_CHECKING:
-    from streamlog.client.admin import Admin, BrokerControl
+lazy from streamlog.client.admin import Admin, BrokerControl
 
 
 class Brokers(list["BrokerHandle"]):

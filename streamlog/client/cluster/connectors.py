@@ -1,17 +1,15 @@
 """The interface of `Cluster.connectors`.
 
-The implementation is in a higher layer (`connectors`), so it is imported by name on first use.
+The implementation is in a higher layer (`connectors`), so its import is lazy.
 """
 
-from __future__ import annotations
-
-from typing import Any, Final, Protocol
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from streamlog.config.durations import Seconds
-
-CONTROL: Final = "streamlog.connectors.control"
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.control import Control
 
 
 class ConnectorInfo(msgspec.Struct, frozen=True):
@@ -145,7 +143,4 @@ class ConnectorsMixin:
                     cluster.connectors.restart(connector.name)
             ```
         """
-        from importlib import import_module
-
-        control: Connectors = import_module(CONTROL).Control(self)
-        return control
+        return Control(cast("Cluster", self))

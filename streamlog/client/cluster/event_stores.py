@@ -1,19 +1,14 @@
-"""The `event_store` method of `Cluster`. Its implementation builds on this package, so it is imported by name."""
+"""The `event_store` method of `Cluster`. Its implementation builds on this package, so its import is lazy."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, cast
+lazy from collections.abc import Mapping
 
 from streamlog.client import signatures
-from streamlog.client.cluster_core import ClusterCore
+from streamlog.client.cluster_core import ClusterCore, check_open
 from streamlog.client.signatures import typed_as
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.events.event_store import EventStore
-
-OPENING: Final = "streamlog.client.events.opening"
+lazy from streamlog.client.events.event_store import EventStore
+lazy from streamlog.client.events.opening import open_event_store
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 class EventStoresMixin(ClusterCore):
@@ -54,10 +49,7 @@ class EventStoresMixin(ClusterCore):
             ReadOnlyError: The cluster is read-only, and the topic is not an event store yet.
             UnsupportedOperationError: The cluster is Apache Kafka.
         """
-        from importlib import import_module
-
-        self._check_open()
-        store: EventStore = import_module(OPENING).open_event_store(
-            self, name, key, value, partitions, replication_factor, config, options
+        check_open(self)
+        return open_event_store(
+            cast("ClusterClients", self), name, key, value, partitions, replication_factor, config, options
         )
-        return store

@@ -1,9 +1,7 @@
 """The graph that `Cluster.flow` returns: topics, and the components and clients that read and write them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -12,9 +10,7 @@ from streamlog.client.services.queue_names import queue_names
 from streamlog.client.services.queue_topics import omitted_topics
 from streamlog.errors import StreamlogError
 from streamlog.runtime.activity import PROCESS
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 __all__ = ["Flow", "FlowEdge", "FlowNode", "flow_of"]
 

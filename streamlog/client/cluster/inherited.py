@@ -1,20 +1,17 @@
 """Continue a cluster and its producers in a forked child, for the backends that can reconnect."""
 
-from __future__ import annotations
-
 import weakref
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
+from streamlog.client.cluster_core import check_open
 from streamlog.client.services.internals import renew_after_fork
 from streamlog.errors import ClosedError
 from streamlog.runtime import new_process_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.client.producing.producer import Producer, replace_backend
 
 
 def continue_in_child(opened: OpenCluster) -> None:
@@ -58,7 +55,7 @@ class InheritedProducer:
             if self.is_closed:
                 raise ClosedError("this producer is closed; create a new one with cluster.producer(...)")
             if self._successor is None:
-                self._cluster._check_open()
+                check_open(self._cluster)
                 self._successor = self._cluster._clients.producer(self.config, None)
                 self._install(self._successor)
         return getattr(self._successor, name)
@@ -67,7 +64,5 @@ class InheritedProducer:
         return False
 
     def _install(self, backend: ProducerBackend) -> None:
-        from streamlog.client.producing.producer import replace_backend
-
         for producer in filter(None, (reference() for reference in self._producers)):
             replace_backend(producer, backend)

@@ -1,26 +1,20 @@
 """`Cluster.describe_partitions` and `Cluster.ui`, which show a cluster's state to monitors and to people.
 
-The web console is in a higher layer (`ui`), so it is imported by name on first use, like a plug-in.
+The web console is in a higher layer (`ui`), so its import is lazy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Protocol, Self, cast
 
-from streamlog.client.cluster_core import ClusterCore
+from streamlog.client.cluster_core import ClusterCore, check_open
 from streamlog.client.handles import (
     TopicList,
     listed,
     name_of,
 )
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.client.cluster.partition_states import PartitionState
-
-CONSOLE: Final = "streamlog.ui.console"
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.partition_states import PartitionState, partition_states
+lazy from streamlog.ui import console as ui_console
 
 
 class Console(Protocol):
@@ -56,9 +50,7 @@ class InspectionMixin(ClusterCore):
         Returns:
             The partitions of each topic, in order of their numbers. Topics that do not exist are omitted.
         """
-        from streamlog.client.cluster.partition_states import partition_states
-
-        self._check_open()
+        check_open(self)
         return partition_states(self._backend, None if topics is None else map(name_of, listed(topics)))
 
     def ui(self, port: int = 0, allow_changes: bool = False, allow_faults: bool = False) -> Console:
@@ -88,12 +80,10 @@ class InspectionMixin(ClusterCore):
                 input(f"Open {console.url} and press Enter to stop")
             ```
         """
-        from importlib import import_module
-
-        self._check_open()
+        check_open(self)
         directory = self._backend.directory
-        console: Console = import_module(CONSOLE).Console(
-            self,
+        console = ui_console.Console(
+            cast("Cluster", self),
             ":memory:" if directory.in_memory else directory.location,
             port=port,
             allow_changes=allow_changes,

@@ -1,25 +1,39 @@
 """`Cluster.listen`, which serves the Kafka protocol, and the quotas of the clients that connect."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, cast
 
-from streamlog.client.admin import Listener
-from streamlog.client.cluster.queues import SHARE_GROUP
+from streamlog.client.cluster_core import check_open
 from streamlog.client.services.cluster_clients import ClusterClients
 from streamlog.config.durations import in_unit_of
+lazy from streamlog.client.admin import Listener
+lazy from streamlog.client.queues.share_group import write_dead_letters
+lazy from streamlog.runtime.http_server import is_loopback
+lazy from streamlog.runtime.platform.loopback_peers import can_name_peers
+
+
+def mark_temporary(cluster: ListenerMixin) -> None:
+    """Note that a test tool or a benchmark has created a cluster, whose servers must start on any system."""
+    cluster._is_for_tests = True
+
+
+def admits_unknown_users(cluster: ListenerMixin, host: str) -> bool:
+    """Return whether a server does without the check of local users, because it cannot be made and protects nothing."""
+    if not cluster._is_for_tests:
+        return False
+    return is_loopback(host) and not can_name_peers()
 
 
 class ListenerMixin(ClusterClients):
     """The methods of `Cluster` that serve Kafka clients."""
 
     _listener_defaults: Mapping[str, Any] = {}
+    _is_for_tests = False
 
     @property
     def cluster_id(self) -> str:
         """The cluster id that Kafka clients see. It never changes, and copies of the directory share it."""
-        self._check_open()
+        check_open(self)
         return self._admin.cluster_id()
 
     def listen(self, host: str = "127.0.0.1", port: int = 0, **options: Any) -> Listener:
@@ -40,7 +54,7 @@ class ListenerMixin(ClusterClients):
             The listener. Clients connect to its `bootstrap_servers`.
 
         Raises:
-            ListenerError: The address is unavailable, or other machines could connect without authentication.
+            ListenerError: The address is unavailable, or others could connect without authentication.
             UnsupportedOperationError: Another process of a shared directory is listening.
             ConfigError: An option is unknown or has an invalid value.
 
@@ -50,16 +64,16 @@ class ListenerMixin(ClusterClients):
                 producer = confluent_kafka.Producer({"bootstrap.servers": listener.bootstrap_servers})
             ```
         """
-        self._check_open()
+        check_open(self)
         options = {name: in_unit_of(name, value) for name, value in options.items()}
+        if admits_unknown_users(self, host):
+            options.setdefault("insecure", True)
         listener = self._admin.listen(host, port, {**self._listener_defaults, **options})
         cast("Any", listener).dead_letters.write = self._write_dead_letters
         return listener
 
     def _write_dead_letters(self, group_id: str) -> None:
-        from importlib import import_module
-
-        import_module(SHARE_GROUP).write_dead_letters(self, group_id)
+        write_dead_letters(self, group_id)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:
@@ -68,7 +82,7 @@ class ListenerMixin(ClusterClients):
         In a key, `None` means that the quota does not depend on that part. `""` is the default for every user
         or client id that has no quota of its own.
         """
-        self._check_open()
+        check_open(self)
         return self._admin.client_quotas()
 
     def alter_client_quotas(
@@ -90,5 +104,5 @@ class ListenerMixin(ClusterClients):
         Raises:
             InvalidRequestError: The arguments are invalid. Nothing was changed.
         """
-        self._check_open()
+        check_open(self)
         self._admin.alter_client_quotas(quotas, user, client_id)

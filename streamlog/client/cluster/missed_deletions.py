@@ -1,22 +1,26 @@
 """Warn a consumer group or queue that returns to a table after its hold has lost records.
 
-The cleaner notes when it removes versions that a group holds. A removed tombstone leaves only a gap in the offsets,
-as a replaced row does. A gap is therefore reported if the group has been away for long enough that a tombstone could
-expire, and no hold has prevented that.
+The cleaner notes when it removes versions that a group holds, and records the tombstones that it removes. A group
+has no record of when it began, so its pause and its hold must also allow that it has missed one.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog import pitfalls
-from streamlog.client.cluster_core import backend_of, runtime_of
-from streamlog.client.declarations.holds import end_of_hold, is_table
+from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
+from streamlog.client.declarations.holds import end_of_hold
+from streamlog.client.declarations.tables import is_described_as_table
 from streamlog.client.reading.compacted_offsets import is_compacted_after
-from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
+from streamlog.client.reading.missed_tombstones import (
+    Missed,
+    expired_ms,
+    has_record_since,
+    holds_tombstones,
+    missed_by,
+)
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
@@ -24,10 +28,8 @@ from streamlog.errors import StreamlogError
 from streamlog.pitfalls.missed_changes import warn_of_missed_changes
 from streamlog.record import TopicPartition
 from streamlog.storage.checkpoints import load_compacted_end
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 _REMEDY: Final = (
     "The group continues. If it keeps a copy of the table, remove the keys that the table's `items()` lacks"
@@ -92,23 +94,22 @@ def _may_have_missed_deletions(
     if any(partition.leader is None for partition in partitions):
         return False  # waiting for a leader would delay the partitions that have one
     has_read_since = partial(_has_read_since, cluster, offsets)
-    if not may_have_missed_tombstones(cluster, topic, offsets, has_read_since) or not is_table(
-        cluster, topic
-    ):
+    if missed_by(cluster, group_id, topic, offsets, has_read_since) is Missed.NOTHING:
+        return False
+    if not is_described_as_table(cluster, topic) or has_read_since(expired_ms(cluster, topic)):
         return False
     component = components(cluster).get(f"group:{group_id}")
     if component is not None and component.kind != "group":
         return False  # applications, queries and sinks compare their own rows with the table
     if cluster.consumer_group(group_id).members():
         return False  # the group is not returning, and its first member has made this check
-    holds = admin_of(cluster).holds([topic]).get(topic, [])
-    if any(hold.keeps_tombstones and hold.reader.key == f"group:{group_id}" for hold in holds):
+    if holds_tombstones(cluster, group_id, topic):
         lag_ms = int(readable_config(cluster, topic)["max.compaction.lag.ms"])  # it overrides the hold
         overdue_ms = runtime_of(cluster).clock.wall_ms() - lag_ms
         if overdue_ms < 0 or has_read_since(overdue_ms):
             return False
     places = [partition.topic_partition for partition in partitions]
-    return any(is_compacted_after(cluster, tp, offsets.get(tp, 0)) for tp in places)
+    return not is_remote(cluster) or any(is_compacted_after(cluster, tp, offsets.get(tp, 0)) for tp in places)
 
 
 def _has_read_since(cluster: ClusterClients, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:

@@ -1,19 +1,18 @@
 """The methods of `Cluster` that describe it for monitoring: its data flow, its events and its metrics."""
 
-from __future__ import annotations
+from typing import cast
 
-from typing import TYPE_CHECKING, cast
-
+from streamlog.client.cluster_core import check_open
 from streamlog.client.services.cluster_clients import ClusterClients
+from streamlog.dates import datetime
 from streamlog.errors.wording import invalid_argument
 from streamlog.metrics import Metrics
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.flow import Flow
-    from streamlog.runtime.activity import Event
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.flow import Flow, flow_of
+lazy from streamlog.client.cluster.owner_view import events, metrics, produced
+lazy from streamlog.client.cluster.queue_reports import queue_readings
+lazy from streamlog.client.notebook_tables import cluster_html
+lazy from streamlog.runtime.activity import Event
 
 
 class MonitoringMixin(ClusterClients):
@@ -25,9 +24,7 @@ class MonitoringMixin(ClusterClients):
         Returns:
             The metrics, keyed by Kafka's MBean names. `Metrics.prometheus` formats them for Prometheus.
         """
-        from streamlog.client.cluster.queue_reports import queue_readings
-
-        self._check_open()
+        check_open(self)
         with self._backend.together():  # batches the requests for consumer lag
             snapshot = self._backend.metrics.snapshot()
         queues = dict(queue_readings(cast("Cluster", self)))
@@ -48,10 +45,7 @@ class MonitoringMixin(ClusterClients):
                 print(edge.source, "->", edge.target)
             ```
         """
-        from streamlog.client.cluster.flow import flow_of
-        from streamlog.client.cluster.owner_view import produced
-
-        self._check_open()
+        check_open(self)
         cluster = cast("Cluster", self)
         return flow_of(cluster, produced(cluster))
 
@@ -70,9 +64,7 @@ class MonitoringMixin(ClusterClients):
         Raises:
             UnsupportedOperationError: The process that runs the brokers cannot be reached.
         """
-        from streamlog.client.cluster.owner_view import events
-
-        self._check_open()
+        check_open(self)
         return events(cast("Cluster", self), _milliseconds(since))
 
     def owner_metrics(self) -> Metrics:
@@ -87,21 +79,15 @@ class MonitoringMixin(ClusterClients):
         Raises:
             UnsupportedOperationError: The process that runs the brokers cannot be reached.
         """
-        from streamlog.client.cluster.owner_view import metrics
-
-        self._check_open()
+        check_open(self)
         return metrics(cast("Cluster", self))
 
     def _repr_html_(self) -> str | None:
         """Return a table of the topics for notebooks."""
-        from streamlog.client.notebook_tables import cluster_html
-
         return cluster_html(self)
 
 
 def _milliseconds(since: object) -> int:
-    from datetime import datetime
-
     if isinstance(since, datetime):
         return round(since.timestamp() * 1000)
     if since is None or (isinstance(since, int) and not isinstance(since, bool)):

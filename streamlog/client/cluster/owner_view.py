@@ -1,14 +1,11 @@
 """Read what only the process that runs the brokers knows: their metrics, their events and their producers.
 
 Other processes send a request to the owner of a shared directory, which calls `answer`. The relay for such
-requests is in a higher layer, so it is imported by name, like a plug-in.
+requests is in a higher layer, so its import is lazy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -16,11 +13,9 @@ from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.errors import StorageError, StreamlogTimeoutError, UnsupportedOperationError
 from streamlog.metrics import Metrics
 from streamlog.runtime.activity import Event
+lazy from streamlog.backends.local import relay
+lazy from streamlog.client.cluster.cluster import Cluster
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-
-RELAY: Final = "streamlog.backends.local.relay"
 TIMEOUT_MS: Final = 5_000
 
 
@@ -65,7 +60,6 @@ def _ask_owner(cluster: Cluster, subject: str, **arguments: object) -> Any:
     directory = backend_of(cluster).directory
     reason = "a Kafka broker does not report them to clients"
     if not is_remote(cluster):
-        relay = import_module(RELAY)
         reason = "no process has the directory open with shared=True"
         try:
             for found in relay.ask(

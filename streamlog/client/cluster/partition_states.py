@@ -1,18 +1,13 @@
 """Read the state of many partitions without waiting for failovers, for `Cluster.describe_partitions`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.retrying import UNAVAILABLE_ERRORS
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.core.cluster.cluster_image import PartitionImage
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.core.cluster.cluster_image import PartitionImage
 
 
 class PartitionState(msgspec.Struct, frozen=True, gc=False):

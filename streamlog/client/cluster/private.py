@@ -7,26 +7,20 @@ cannot do so, because it may run while any lock is held.
 A cluster that has executed SQL or started a listener may be working in the background, and stays open.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, Self, cast
+lazy from os import PathLike
 
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.lifeline import Lifeline
 from streamlog.runtime import call_in_thread
-
-if TYPE_CHECKING:
-    from os import PathLike
-    from typing import Self
-
-    from streamlog.client.admin import Listener
-    from streamlog.client.state_store import StateStore
-    from streamlog.runtime import Task
+lazy from streamlog.client.admin import Listener
+lazy from streamlog.client.state_store import StateStore
+lazy from streamlog.runtime import Task
 
 UNCOLLECTED_MAX: Final = 16
 """The number of clusters that can be opened between two garbage collections.

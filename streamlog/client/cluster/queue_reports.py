@@ -4,12 +4,10 @@
 and one that is overdue is not repeated until it has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,9 +17,7 @@ from streamlog.client.services.queue_names import call_within, queue_names, topi
 from streamlog.errors import StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 MBEAN: Final = "kafka.coordinator.group:type=Queue"
 METRICS_TIMEOUT_MS: Final = 2_000

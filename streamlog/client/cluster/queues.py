@@ -1,22 +1,16 @@
-"""The share group methods of `Cluster`. Their implementation builds on this package, so it is imported by name."""
+"""The share group methods of `Cluster`. Their implementation builds on this package, so its import is lazy."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, cast
+lazy from collections.abc import Mapping
 
 from streamlog.client import signatures
-from streamlog.client.cluster_core import ClusterCore
+from streamlog.client.cluster_core import ClusterCore, check_open
 from streamlog.client.handles import (
     TopicList,
 )
 from streamlog.client.signatures import typed_as
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.queues.share_group import ShareGroup
-
-SHARE_GROUP: Final = "streamlog.client.queues.share_group"
+lazy from streamlog.client.queues.share_group import ShareGroup, open_group
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 class ShareGroupsMixin(ClusterCore):
@@ -50,8 +44,5 @@ class ShareGroupsMixin(ClusterCore):
             InvalidGroupIdError: `group_id` is empty or is not a string.
             ConfigError: An option is unknown or has an invalid value.
         """
-        from importlib import import_module
-
-        self._check_open()
-        group: ShareGroup = import_module(SHARE_GROUP).open_group(self, group_id, topics, config, options)
-        return group
+        check_open(self)
+        return open_group(cast("ClusterClients", self), group_id, topics, config, options)

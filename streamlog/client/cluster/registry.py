@@ -7,21 +7,18 @@ Invariant: code that opens or closes a directory's LMDB environments holds `regi
 opens the same file twice in one process.
 """
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.runtime import call_all, call_in_thread, new_process_lock
 from streamlog.runtime.hooks import forks, wrappers
 
 # Their fork hooks must precede the registry's, or clearing it could finalize and release the parent's locks.
 from streamlog.storage import env, file_locks, owner_lock  # noqa: F401
-
-if TYPE_CHECKING:
-    from streamlog.client.admin import Admin, ClientFactory
-    from streamlog.client.backend import Backend, ReadOnlyBackend
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.admin import Admin, ClientFactory
+lazy from streamlog.client.backend import Backend, ReadOnlyBackend
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import detach_after_fork
 
 MEMORY: Final = ":memory:"
 
@@ -120,8 +117,6 @@ class Registry:
         for opened in [cluster for cluster in self.clusters.values() if not cluster.is_shared]:
             opened.backend.closed = True  # `check_usable` reports the fork as the reason
             for producers in [cluster._producers for cluster in list(opened.handles) if cluster._producers]:
-                from streamlog.client.producing.producer import detach_after_fork
-
                 for handle in filter(None, map(producers.handle_of, producers)):
                     detach_after_fork(handle)
         self.clusters.clear()

@@ -1,19 +1,16 @@
 """The options of `connect` that name a remote schema registry."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-from streamlog.client.cluster_core import schemas_implementation
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.components import Component
+lazy from streamlog.client.schema_registry import SchemaRegistry
+lazy from streamlog.schemas import opening
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.components import Component
-    from streamlog.client.schema_registry import SchemaRegistry
 
-    class RemoteRegistry(SchemaRegistry, Component, Protocol):
-        """A client of a registry, whose connections are closed with the cluster."""
+class RemoteRegistry(SchemaRegistry, Component, Protocol):
+    """A client of a registry, whose connections are closed with the cluster."""
 
 
 def remote_registry(options: dict[str, Any]) -> RemoteRegistry | None:
@@ -22,8 +19,7 @@ def remote_registry(options: dict[str, Any]) -> RemoteRegistry | None:
     names = [*options, *(config if isinstance(config, Mapping) else ())]
     if not any(str(name).replace(".", "_").startswith("schema_registry_") for name in names):
         return None
-    registry: RemoteRegistry | None = schemas_implementation().remote_registry(options)
-    return registry
+    return opening.remote_registry(options)
 
 
 def with_registry(cluster: Cluster, registry: RemoteRegistry | None) -> Cluster:

@@ -1,18 +1,16 @@
 """The interface of `Cluster.sql`.
 
-The implementation is in a higher layer (`sql`), so it is imported by name on first use, like a plug-in.
+The implementation is in a higher layer (`sql`), so its import is lazy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from streamlog.runtime import new_process_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.cancellation import Cancellation
-    from streamlog.client.rows import Rows
+lazy from streamlog.client.cancellation import Cancellation
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.rows import Rows
+lazy from streamlog.sql import session as sql_session
 
 
 class Sql(Protocol):
@@ -75,7 +73,6 @@ class Sql(Protocol):
         """Whether any persistent queries are defined. Their results are updated only while they run."""
 
 
-SESSION: Final = "streamlog.sql.session"
 _first_use: Final = new_process_lock()
 
 
@@ -95,9 +92,7 @@ class SqlMixin:
             ```
         """
         if self._sql is None:
-            from importlib import import_module
-
-            session = import_module(SESSION).Sql(self)
+            session = sql_session.Sql(cast("Cluster", self))
             with _first_use:  # threads must share one session, because it runs the queries
                 self._sql = self._sql or session
         return self._sql

@@ -1,20 +1,14 @@
-"""The `transact` method of `Cluster`. Its implementation builds on this package, so it is imported by name."""
+"""The `transact` method of `Cluster`."""
 
-from __future__ import annotations
+from typing import cast
+lazy from collections.abc import Callable
 
-from typing import TYPE_CHECKING, Final
-
-from streamlog.client.cluster_core import ClusterCore, runtime_of
-from streamlog.client.handles import T
-from streamlog.client.services.conflict_lines import Place
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.cluster.registry import OpenCluster
-    from streamlog.client.transact.table_transaction import TableTransaction
-
-CALLS: Final = "streamlog.client.transact.calls"
+from streamlog.client.cluster_core import ClusterCore, check_open, runtime_of
+lazy from streamlog.client.cluster.registry import OpenCluster
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.conflict_lines import Place
+lazy from streamlog.client.transact import calls
+lazy from streamlog.client.transact.table_transaction import TableTransaction
 
 
 class TransactMixin(ClusterCore):
@@ -22,7 +16,7 @@ class TransactMixin(ClusterCore):
 
     _opened: OpenCluster
 
-    def transact(self, function: Callable[[TableTransaction], T]) -> T:
+    def transact[T](self, function: Callable[[TableTransaction], T]) -> T:
         """Call `function(transaction)`, and store all its writes in one commit, as if nothing else had run meanwhile.
 
         This method is thread-safe, and needs a directory with one broker. If another writer changes a row that the
@@ -60,14 +54,11 @@ class TransactMixin(ClusterCore):
             place.leave()
 
 
-def transacting(
+def transacting[T](
     cluster: TransactMixin, function: Callable[[TableTransaction], T], place: Place
 ) -> Callable[[], T]:
     """Check a call of `transact`, and return its loop, which can be resumed after the place's waiter has raised."""
-    from importlib import import_module
-
-    cluster._check_open()
+    check_open(cluster)
     cluster._backend.check_may_write("transact()")
     producers = [one for handle in list(cluster._opened.handles) for one in list(handle._producers)]
-    run: Callable[[], T] = import_module(CALLS).transacting(cluster, function, producers, place)
-    return run
+    return calls.transacting(cast("ClusterClients", cluster), function, producers, place)

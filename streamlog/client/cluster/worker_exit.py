@@ -10,14 +10,13 @@ therefore flushes after each task, before it returns the result, and termination
 The registry removes these hooks when the last cluster closes.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol
+lazy from types import FrameType
 
 from streamlog.client.cluster.registry import registry
 from streamlog.errors import StreamlogError
@@ -25,12 +24,8 @@ from streamlog.errors.wording import plural
 from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, holds_lock, platform
 from streamlog.runtime.hooks import forks, wrappers
 from streamlog.runtime.prefork import is_called_by
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.backend import ProducerBackend
 
 EXIT_MS_MAX: Final = 30_000
 """The longest delay of `os._exit`, which may be a program's way out of a deadlock."""

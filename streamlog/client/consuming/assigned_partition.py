@@ -13,12 +13,11 @@ Invariants:
  4. Kept columns start at the position, and the buffer is empty while they exist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Container
 
 import msgspec
 
@@ -36,19 +35,20 @@ from streamlog.client.read_ends import ReadEnd
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import CorruptRecordError, DeserializationError, OffsetOutOfRangeError
 from streamlog.format.batch_columnar import COPY_HEADERS
-from streamlog.format.resent_headers import TOPIC, is_copy_for_other
 from streamlog.record import Record, TopicPartition
 from streamlog.storage.log import iterate_headers
 from streamlog.storage.records import read_records
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.batch_decoder import BatchDecoder
-    from streamlog.client.metrics import ConsumerTraffic
-    from streamlog.columns import Columns, Fields
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.batch_decoder import BatchDecoder
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.metrics import ConsumerTraffic
+lazy from streamlog.columns import Columns, Fields, columns_of, selected_records
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.format.resent_headers import TOPIC, is_copy_for_other
+lazy from streamlog.record import Headers
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.columns import read_columns
+lazy from streamlog.storage.env_transactions import Snapshot
 
 UNKNOWN_OFFSET: Final = -1
 FIRST_FETCH_BYTES: Final = 64 * 1024
@@ -66,7 +66,7 @@ BATCH_RECORDS_MIN: Final = 8
 
 _headers_of: Final = attrgetter("headers")
 
-Deserializer = Callable[[Record], Any]
+type Deserializer = Callable[[Record], Any]
 """Returns the deserialized key or value of a record."""
 
 
@@ -86,6 +86,7 @@ class AssignedPartition:
     """
 
     __slots__ = (
+        "_superseded",
         "tp", "partition", "replica", "is_chosen",
         "watch", "position", "fetch_offset", "buffer", "next_index", "paused", "end_offset",
         "is_in_doubt", "lag_end", "committed_position", "reset_position", "is_resetting", "uncommitted_from",
@@ -110,6 +111,7 @@ class AssignedPartition:
         self.limit: int | None = None
         # True after a seek past the end of a remote log, until the broker confirms or rejects the offset.
         self.is_in_doubt = False
+        self._superseded: Container[int] | None = None  # looked up at the first copy for the own group
         self.lag_end = 0
         # The offset that this consumer last committed, used to skip redundant commits.
         self.committed_position = UNKNOWN_OFFSET
@@ -204,13 +206,12 @@ class AssignedPartition:
         isolation_level: str,
         check_crcs: bool,
         fields: Fields | None = None,
-        group_id: str | None = None,
+        engine: ConsumerEngine | None = None,
     ) -> bool:
         """Decode records from the fetch offset into the empty buffer. Return whether more may follow.
 
-        If `fields` is given, keep those columns for `take_columns` instead. If `group_id` is given, leave out the
-        resent copies for other groups. On OffsetOutOfRangeError,
-        CorruptRecordError or NotLeaderOrFollowerError, the position is unchanged.
+        If `fields` is given, keep those columns for `take_columns` instead. If `engine` is given, leave out the
+        resent copies that it skips. If this raises, the position is unchanged.
         """
         partition = self.replica
         offset = self.fetch_offset
@@ -219,6 +220,8 @@ class AssignedPartition:
         meters = partition.meters
         begun_ns = meters.begin_fetch()
         view, snapshot = reader.open(partition) if partition is self.partition else self.open(reader)
+        # Copies are written in transactions, so a log that has never had one needs no search.
+        engine = None if partition.producers is None else engine
         try:
             if not view.log_start_offset <= offset <= view.log_end_offset:
                 check_range(partition, view, offset)
@@ -241,10 +244,7 @@ class AssignedPartition:
             if partition.producers is not None and isolation_level != READ_UNCOMMITTED:
                 aborted, stop = aborted_in_read(partition, snapshot, offset, end, bytes_max)
             arguments = snapshot, partition.log_id, *self.tp, offset, stop, bytes_max, check_crcs, aborted
-            # Copies are written in transactions, so a log that has never had one needs no search.
-            records, next_offset, size_bytes = _read(
-                arguments, fields, None if partition.producers is None else group_id
-            )
+            records, next_offset, size_bytes = _read(arguments, fields, engine is not None)
         except OffsetOutOfRangeError as error:
             meters.fetch_failed(error)
             raise
@@ -253,6 +253,8 @@ class AssignedPartition:
             raise corrupt_at(*self.tp, offset, error) from error
         finally:
             snapshot.close()
+        if engine is not None and records:  # a lookup must not run within the snapshot
+            records = self._without_copies(engine, records, fields)
         self.fetched_bytes = size_bytes
         self.next_fetch_bytes = next_bytes
         took_us = meters.fetched(len(records), size_bytes, begun_ns)
@@ -271,6 +273,29 @@ class AssignedPartition:
             if not records:
                 self.position = next_offset
         return next_offset < end
+
+    def _without_copies(self, engine: ConsumerEngine, read: Any, fields: Fields | None) -> Any:
+        """Remove the skipped copies from the result of `_read`."""
+        if fields is None:
+            if not any(map(_headers_of, read)):
+                return read
+            return [own for own in read if not self.skips(engine, own.offset, own.headers)]
+        if read.headers is None:
+            return read
+        if any(headers[-1][0] == TOPIC for headers in filter(None, read.headers)):
+            pairs = zip(read.offsets, read.headers, strict=True)
+            read = selected_records(read, [not self.skips(engine, *pair) for pair in pairs])
+        return read if "headers" in fields else msgspec.structs.replace(read, headers=None)
+
+    def skips(self, engine: ConsumerEngine, offset: int, headers: Headers) -> bool:
+        """Return whether a record is a resent copy that a consumer must not deliver."""
+        if engine.copies_for is None or not headers or headers[-1][0] != TOPIC:
+            return False
+        if is_copy_for_other(self.tp.topic, headers, engine.copies_for):
+            return True
+        if self._superseded is None:  # a group cannot be reset while it has members
+            self._superseded = engine.find_superseded(self.tp) if engine.find_superseded else ()
+        return offset in self._superseded
 
     def take(
         self,
@@ -310,8 +335,6 @@ class AssignedPartition:
     def take_columns(self, count_max: int, fields: Fields) -> Columns:
         """Return up to `count_max` records as columns and advance the position past them."""
         if self.buffered:  # an earlier call decoded these as records
-            from streamlog.columns import columns_of
-
             return columns_of(self.take(count_max, None, None), fields)
         kept = self.kept
         assert kept is not None and kept.fields == fields
@@ -393,29 +416,16 @@ def _batch_boundary(snapshot: Snapshot, log_id: int, offset: int) -> int:
 
 
 def _read(
-    arguments: tuple[Any, ...], fields: Fields | None, group_id: str | None
+    arguments: tuple[Any, ...], fields: Fields | None, skips_copies: bool
 ) -> tuple[Any, int | None, int]:
-    """Call `read_records` or `read_columns`, and leave out the resent copies for other groups than `group_id`."""
+    """Call `read_records` or `read_columns`. To skip resent copies, the columns include their headers."""
     if fields is None:
-        records, next_offset, size_bytes = read_records(*arguments)
-        if group_id is not None and any(map(_headers_of, records)):
-            records = [own for own in records if not is_copy_for_other(own.topic, own.headers, group_id)]
-        return records, next_offset, size_bytes
-    from streamlog.columns import selected_records
-    from streamlog.storage.columns import read_columns
-
-    read = fields if group_id is None or "headers" in fields else fields | {COPY_HEADERS}
-    part: Any
-    with_fields: Any = (*arguments, read)
-    part, next_offset, size_bytes = read_columns(*with_fields)
-    if group_id is not None and part and part.headers is not None:
-        if any(headers[-1][0] == TOPIC for headers in filter(None, part.headers)):
-            part = selected_records(
-                part, [not is_copy_for_other(part.topic, own, group_id) for own in part.headers]
-            )
-        if read != fields:
-            part = msgspec.structs.replace(part, headers=None)
-    return part, next_offset, size_bytes
+        return read_records(*arguments)
+    with_fields: Any = (
+        *arguments,
+        fields | {COPY_HEADERS} if skips_copies and "headers" not in fields else fields,
+    )
+    return read_columns(*with_fields)
 
 
 def read_block(

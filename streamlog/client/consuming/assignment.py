@@ -5,16 +5,11 @@ Invariant: `assign` and `subscribe` are mutually exclusive until `unsubscribe` i
 Source: Kafka SubscriptionState, ConsumerCoordinator (onJoinPrepare, onJoinComplete, onLeavePrepare).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from re import Pattern
-from typing import TYPE_CHECKING
 
-from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.client.handles import TopicList, listed, name_of
 from streamlog.client.stored_ends import wait_for_stored_ends
-from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
     ConfigError,
     IllegalStateError,
@@ -26,12 +21,12 @@ from streamlog.errors import (
 )
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
+lazy from streamlog.broker.coordinators.read_history import Start, history_of
+lazy from streamlog.client.consuming.assigned_partition import AssignedPartition
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.core.cluster.topic_changes import validate_topic_name
 
-if TYPE_CHECKING:
-    from streamlog.client.consuming.assigned_partition import AssignedPartition
-    from streamlog.client.consuming.engine import ConsumerEngine
-
-Listener = Callable[[list[TopicPartition]], object]
+type Listener = Callable[[list[TopicPartition]], object]
 type Topics = TopicList | Pattern[str]
 
 

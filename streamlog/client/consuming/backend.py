@@ -7,23 +7,20 @@ The engine decides where reading starts, what is committed and when, and where a
 to, so these behave the same with both backends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-if TYPE_CHECKING:
-    from streamlog.client.consuming.assigned_partition import AssignedPartition
-    from streamlog.client.consuming.assignment import Assignment
-    from streamlog.client.metrics import MemberCounts
-    from streamlog.columns import Fields
-    from streamlog.errors import StreamlogError
-    from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.runtime import Waiter
+lazy from streamlog.client.consuming.assigned_partition import AssignedPartition
+lazy from streamlog.client.consuming.assignment import Assignment
+lazy from streamlog.client.metrics import MemberCounts
+lazy from streamlog.columns import Fields
+lazy from streamlog.errors import StreamlogError
+lazy from streamlog.record import OffsetAndMetadata, TopicPartition
+lazy from streamlog.runtime import Waiter
 
-    Offsets = Mapping[TopicPartition, OffsetAndMetadata]
-    Errors = Mapping[TopicPartition, StreamlogError | None]
+type Offsets = Mapping[TopicPartition, OffsetAndMetadata]
+type Errors = Mapping[TopicPartition, StreamlogError | None]
 
 
 class ConsumerBackend(Protocol):
@@ -111,7 +108,7 @@ class ConsumerBackend(Protocol):
 class GroupMember(Protocol):
     """A consumer's membership in its group."""
 
-    counts: MemberCounts
+    counts: "MemberCounts"
     generation: int
     """The group generation, or -1 if the consumer is not a member."""
     last_poll_ms: int

@@ -13,10 +13,8 @@ Invariants:
 Source: Kafka ConsumerCoordinator (maybeAutoCommitOffsetsAsync, commitOffsetsSync).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.retrying import COORDINATOR_MOVES
@@ -34,11 +32,10 @@ from streamlog.errors import (
 )
 from streamlog.record import NO_LEADER_EPOCH, OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.backend import Errors, GroupMember, Offsets
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.runtime import Waiter
+lazy from streamlog.client.consuming.backend import Errors, GroupMember, Offsets
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.consuming.offsets import checked_partitions
+lazy from streamlog.runtime import Waiter
 
 RETRY_MS: Final = 20
 LAST_COMMIT_MS: Final = 1_000
@@ -492,8 +489,6 @@ def checked_offsets(offsets: Mapping[TopicPartition, Any]) -> dict[TopicPartitio
             converted[tp] = OffsetAndMetadata(given)
         else:
             return converted
-    from streamlog.client.consuming.offsets import checked_partitions
-
     if not isinstance(offsets, Mapping):
         raise ConfigError(
             f"invalid offsets={offsets!r:.80} for commit(): expected a mapping of partitions to next "

@@ -1,10 +1,8 @@
 """The public `Consumer` class, which validates arguments and delegates to `ConsumerEngine`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn
+from typing import Any, Final, Generic, NoReturn, Self
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.engine import ConsumerEngine
@@ -15,28 +13,25 @@ from streamlog.client.consuming.offsets import (
     checked_partitions,
     listed_partitions,
 )
-from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.handles import OMITTED, formats_of, has_formats, listed
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
+from streamlog.dates import datetime
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
 from streamlog.runtime.hooks.pollers import caller_id
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from typing import Self
-
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.client.consuming.assignment import Listener, Topics
-    from streamlog.client.consuming.backend import ConsumerBackend
-    from streamlog.client.lifeline import Lifeline
-    from streamlog.columns import Columns
-    from streamlog.config import ConsumerConfig
-    from streamlog.config.durations import Seconds
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.consuming.assignment import Listener, Topics
+lazy from streamlog.client.consuming.backend import ConsumerBackend
+lazy from streamlog.client.consuming.polled_list import PolledList
+lazy from streamlog.client.lifeline import Lifeline
+lazy from streamlog.client.record_serdes import bound_deserializer, declared_deserializers
+lazy from streamlog.columns import Columns, checked_fields
+lazy from streamlog.config import ConsumerConfig
+lazy from streamlog.config.durations import Seconds
 
 COLUMNS_RECORDS_MAX: Final = 20_000
 """The default for `max_records` in `poll_columns`."""
@@ -187,8 +182,6 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """
         if others:
             raise unknown_argument(self.poll_columns, others)
-        from streamlog.columns import checked_fields
-
         engine = self._engine
         wanted = checked_fields(fields)
         timeout_ms = milliseconds("poll_columns", timeout, 1000)
@@ -305,8 +298,6 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         if not has_formats(topics):
             self._engine.use_formats()
             return
-        from streamlog.client.record_serdes import bound_deserializer, declared_deserializers
-
         cluster: ClusterCore = vars(self)["_cluster_handle"]
         options = declared_deserializers(topics, cluster)
         self._engine.use_formats(*(bound_deserializer(spec, name, cluster) for name, spec in options.items()))

@@ -3,10 +3,7 @@
 An end moves only if compaction passes it, by the rule of `read_ends`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from streamlog.broker.partitions.reading import view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -14,10 +11,8 @@ from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
 from streamlog.client.stalled_reads import StalledRead
 from streamlog.core.replica.leader_epochs import UNDEFINED
 from streamlog.errors import StreamlogTimeoutError
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.record import TopicPartition
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.record import TopicPartition
 
 
 class EndOffsets:

@@ -23,12 +23,11 @@ Invariants:
 Sources: Kafka ClassicKafkaConsumer, KIP-62.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence, Sized
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
+lazy from collections.abc import Container
 
 from streamlog import pitfalls
 from streamlog.client.consuming.assigned_partition import (
@@ -49,17 +48,15 @@ from streamlog.record import Record, TopicPartition
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.hooks.forks import is_current
 from streamlog.runtime.hooks.pollers import Poller, current_poller
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.consuming.assignment import Listener
-    from streamlog.client.consuming.backend import ConsumerBackend, GroupMember
-    from streamlog.client.lifeline import Lifeline
-    from streamlog.columns import Columns, Fields
-    from streamlog.config import ConsumerConfig
-    from streamlog.runtime import Waiter
-
-ResultT = TypeVar("ResultT")
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.batch_decoder import BatchDecoder
+lazy from streamlog.client.consuming.assignment import Listener
+lazy from streamlog.client.consuming.backend import ConsumerBackend, GroupMember
+lazy from streamlog.client.lifeline import Lifeline
+lazy from streamlog.client.record_serdes import record_deserializer
+lazy from streamlog.columns import Columns, Fields, joined
+lazy from streamlog.config import ConsumerConfig
+lazy from streamlog.runtime import Waiter
 
 COLUMNS_BYTES: Final = 1 << 20
 """The size at which a poll stops fetching columns.
@@ -131,6 +128,8 @@ class ConsumerEngine:
         """
         self.copies_for: str | None = config.group_id or ""
         """The group whose resent copies are delivered, or None to deliver those of all groups."""
+        self.find_superseded: Callable[[TopicPartition], Container[int]] | None = None
+        """Looks up the offsets of the group's own copies that it skips; see `superseded_copies`."""
         self.keeps_key_order = True
         """Whether a group member delivers the records from before a topic's growth before those after it."""
         self.is_worker = False
@@ -177,7 +176,7 @@ class ConsumerEngine:
 
     # -- steps -----------------------------------------------------------------------------------------------
 
-    def run_step(self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
+    def run_step[ResultT](self, step: Callable[..., ResultT], *arguments: Any) -> ResultT:
         """Call `step(*arguments)`, which changes the consumer's state.
 
         First check that the consumer is open and not in use.
@@ -333,9 +332,6 @@ class ConsumerEngine:
         self.deserialize_value: Deserializer | None = None
         self._batch_decoder = None
         if key is not None or value is not None:  # these modules are not needed to read bytes
-            from streamlog.client.batch_decoder import BatchDecoder
-            from streamlog.client.record_serdes import record_deserializer
-
             self.deserialize_key = record_deserializer(key, "key_deserializer")
             self.deserialize_value = record_deserializer(value, "value_deserializer")
             self._batch_decoder = BatchDecoder(key, value)
@@ -499,8 +495,6 @@ class ConsumerEngine:
 
     def _collect_columns(self, count_max: int, fields: Fields) -> list[Columns]:
         """Return up to `count_max` available records as one `Columns` object per partition, without waiting."""
-        from streamlog.columns import joined
-
         parts: dict[AssignedPartition, list[Columns]] = {}
         left = count_max
         backend = self.backend

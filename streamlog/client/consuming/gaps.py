@@ -3,20 +3,15 @@
 Counts are differences of offsets, so they include transaction markers and records removed by compaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from streamlog import pitfalls
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.assigned_partition import AssignedPartition
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.record import TopicPartition
+lazy from streamlog.client.consuming.assigned_partition import AssignedPartition
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.record import TopicPartition
 
 
 class Gaps:

@@ -4,14 +4,12 @@ Invariant: a seek, an explicitly committed offset, a rewind after an abort and a
 partition continues, so the records that they pass over are not held back.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from streamlog.client.consuming.polled_list import PolledList
 from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.consuming.polled_list import PolledList
 
 
 class LastPoll:

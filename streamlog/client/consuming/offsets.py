@@ -7,10 +7,8 @@ A partition starts at its committed offset. If it has none, `auto_offset_reset` 
 Sources: Kafka OffsetFetcher, AutoOffsetResetStrategy; KIP-1106 (durations).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
@@ -26,11 +24,9 @@ from streamlog.errors import (
 )
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.reading import PartitionLog
-    from streamlog.client.backend import Backend, ReaderBackend
-    from streamlog.client.consuming.gaps import Gaps
+lazy from streamlog.broker.partitions.reading import PartitionLog
+lazy from streamlog.client.backend import Backend, ReaderBackend
+lazy from streamlog.client.consuming.gaps import Gaps
 
 BY_DURATION: Final = "by_duration:"
 

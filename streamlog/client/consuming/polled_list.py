@@ -5,19 +5,15 @@ exception that it catches, the consumer has to put the rest back. The list keeps
 costs nothing per record.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from operator import length_hint
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from streamlog.runtime.hooks.pollers import caller_id
 
-ItemT = TypeVar("ItemT")
 
-
-class PolledList(list[ItemT]):
+class PolledList[ItemT](list[ItemT]):
     """The list that `poll` returns. It remembers its iterators, to detect a loop that ended before the last record."""
 
     owner: object = None
@@ -33,7 +29,7 @@ class PolledList(list[ItemT]):
         iterator = list.__iter__(self)
         if caller_id() != self.owner:
             self._is_use_unknown = True
-        elif not self._iterators or length_hint(self._iterators[-1]):  # one finished loop is enough
+        elif not self._iterators or not _has_ended(self._iterators[-1]):  # one finished loop is enough
             self._iterators += (iterator,)
             if self.on_loop is not None:
                 self.on_loop()
@@ -81,7 +77,7 @@ class PolledList(list[ItemT]):
         There are none if the list was never iterated, was iterated by another thread or task than its owner, or was
         sliced, copied or reversed.
         """
-        if not self._iterators or self._is_use_unknown or not length_hint(self._iterators[-1]):
+        if not self._iterators or self._is_use_unknown:
             return []
         left = min(map(length_hint, self._iterators))
         indexes = self._indexes or ()
@@ -91,10 +87,23 @@ class PolledList(list[ItemT]):
             if index not in indexes
         ]
 
+    def abandoned(self) -> list[ItemT]:
+        """Return the item at which the furthest loop was left, in a list that is empty if there is none."""
+        counts = _reference_counts(self._iterators)
+        if not counts or self._is_use_unknown or _has_ended(self._iterators[-1]) or max(counts) > _UNUSED:
+            return []
+        index = len(self) - min(map(length_hint, self._iterators)) - 1
+        return [] if index < 0 or index in (self._indexes or ()) else [list.__getitem__(self, index)]
+
     def detach(self) -> None:
         """Stop following the loops. An unfinished iterator and the list would otherwise keep each other alive."""
         self.owner = self.on_loop = None
         self._iterators = ()
+
+
+def _has_ended(iterator: Iterator[Any]) -> bool:
+    """Return whether a loop has asked a list's iterator for more than it has. It then pickles without a position."""
+    return not length_hint(iterator) and len(iterator.__reduce__()) == 2
 
 
 def _reference_counts(iterators: tuple[Iterator[Any], ...]) -> list[int]:

@@ -1,13 +1,7 @@
 """Decide whether a topic's declaration replaces the types that an import infers."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.declarations.descriptions import declaration_of
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def takes_cell_types(cluster: ClusterClients, topic: str) -> bool:

@@ -1,49 +1,56 @@
-"""Reject a new declaration that cannot read the records of its topic, or its scheduled and failed jobs.
+"""Reject a new declaration that cannot read the live records of its topic, or would read them differently.
 
 declaration                          reads                             is rejected for
 the first one of an existing topic   the oldest and newest records     any of them that it cannot read
 a class that may be narrower         all records                       one that an earlier class could have written
-a wider or a stored class            nothing
+a changed default, a possible rename all records                       one that the last class reads differently
+any other, or a stored class         nothing
 
-A row of a table counts only until it is replaced.
+A row of a table is live until it is replaced or expires. If only queues read a topic, a job is live until it is
+finished. Scheduled and failed jobs are live too.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from importlib import import_module
+from functools import cached_property
 from itertools import chain, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, is_remote
-from streamlog.client.reading.log_follower import LogFollower, stable_ranges
-from streamlog.client.reading.record_decoder import records_in
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.client.services.letters import ERROR_HEADER
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
+from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import DeserializationError, StreamlogError, TopicAlreadyExistsError
-from streamlog.files.change_headers import is_change, is_truncation
 from streamlog.files.column_types import HEADER
 from streamlog.runtime import INFO, Logger
 from streamlog.values.accepted_types import alternatives
-from streamlog.values.described_values import UNDECODABLE, decoder_of
-from streamlog.values.keys import spelling_of
 from streamlog.values.shapes import ANY
-
-if TYPE_CHECKING:
-    from streamlog.client.declarations.descriptions import Declaration
-    from streamlog.client.handles import Formats
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.columns import Columns
-    from streamlog.record import Record
-    from streamlog.values.accepted_types import AcceptedField
-    from streamlog.values.descriptions import Encoding
+lazy from streamlog.client.declarations.descriptions import Declaration
+lazy from streamlog.client.handles import Formats
+lazy from streamlog.client.queues.finished_jobs import FinishedJobs, finished_jobs
+lazy from streamlog.client.queues.listings import returning_jobs
+lazy from streamlog.client.reading.latest import is_row
+lazy from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+lazy from streamlog.client.reading.record_decoder import records_in
+lazy from streamlog.client.reading.retention_limits import RetentionLimits
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.letters import ERROR_HEADER
+lazy from streamlog.columns import Columns
+lazy from streamlog.files.change_headers import is_change, is_truncation
+lazy from streamlog.files.declared_input import DeclaredInput
+lazy from streamlog.record import Record
+lazy from streamlog.values.accepted_types import AcceptedField
+lazy from streamlog.values.changed_readings import ChangedReading, ChangedReadings
+lazy from streamlog.values.class_changes import is_widening, varying_fields
+lazy from streamlog.values.described_values import UNDECODABLE, decoder_of
+lazy from streamlog.values.descriptions import Encoding
+lazy from streamlog.values.keys import spelling_of
+lazy from streamlog.values.outside_reads import observed_call
 
 SAMPLE_RECORDS: Final = 400
 SAMPLE_BYTES: Final = 16 * 2**20
@@ -54,8 +61,6 @@ _OVERRIDE: Final = "If no such records matter, declare the topic once with repla
 
 def check_records(cluster: ClusterClients, topic: str, formats: Formats, declaration: Declaration) -> None:
     """Raise TopicAlreadyExistsError if a declaration cannot read a record, or would read it differently each time."""
-    if not (declaration.is_first or declaration.earlier):
-        return
     sides = [_Side(cluster, topic, formats, declaration, name) for name in ("key", "value")]
     if not (sides := [side for side in sides if side.is_checked]):
         return
@@ -69,11 +74,12 @@ def check_records(cluster: ClusterClients, topic: str, formats: Formats, declara
         if declaration.is_first:  # a writer may lack the permission to read
             Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
         else:
-            problem = (
+            reason = (
                 f"the class may reject the records of an earlier one, which could not be checked: {error}"
             )
+            problem = f"{reason}. {_OVERRIDE}"
     if problem:
-        raise TopicAlreadyExistsError(f"cannot declare topic {topic!r}: {problem}. {_OVERRIDE}", topic=topic)
+        raise TopicAlreadyExistsError(f"cannot declare topic {topic!r}: {problem}", topic=topic)
 
 
 class _Check:
@@ -96,13 +102,13 @@ class _Check:
 
     def any_problem(self) -> str | None:
         """Describe the first problem of any record."""
-        with closing(self._records()) as records:
+        with closing(self._records(starts=self._finished.starts if self._finished else {})) as records:
             return self._problem(records, self._jobs())
 
     def _problem(self, records: Iterable[Record], jobs: Iterable[tuple[str, Record]]) -> str | None:
         for job, record in chain((("", record) for record in records), jobs):
             for side in self._sides:
-                if (problem := side.problem(record)) and not self._is_replaced(record):
+                if (problem := side.problem(record)) and (job or self._is_live(record)):
                     position = job or f"record {record.offset} of {record.topic}-{record.partition}"
                     return f"the {side.name} of {position} {problem}"
         return None
@@ -116,32 +122,50 @@ class _Check:
             if any(map(_may_be_text, filter(attrgetter("key"), records))):
                 return None
         key = keyed[0].key
-        return f"its keys are not plain text, such as {key!r:.80}. Declare their format, key={_key_format(key)!r}"
+        advice = f"Declare their format, key={_key_format(key)!r}"
+        return f"its keys are not plain text, such as {key!r:.80}. {advice}. {_OVERRIDE}"
 
-    def _records(self, partition: int | None = None) -> Generator[Record]:
+    def _records(
+        self, partition: int | None = None, starts: Mapping[int, int] | None = None
+    ) -> Generator[Record]:
         with closing(LogFollower(self._cluster, self._topic)) as follower:
             ranges = stable_ranges(follower.views()[1])
+            for number, start in (starts or {}).items():
+                ranges[number] = range(max(start, ranges[number].start), ranges[number].stop)
             for part in follower.read(ranges if partition is None else {partition: ranges[partition]}):
                 yield from filter(_is_ordinary, records_in(part))
 
     def _jobs(self) -> Iterator[tuple[str, Record]]:
-        has_queues = is_remote(self._cluster) or SHARE_STATE_TOPIC in backend_of(self._cluster).topics
-        if has_queues and not self._formats.is_table:
-            listings = import_module("streamlog.client.queues.listings")  # queues build on this package
+        if self._may_have_jobs():
             try:
-                yield from listings.returning_jobs(self._cluster, self._topic)
+                yield from returning_jobs(self._cluster, self._topic)
             except StreamlogError as error:  # Kafka may have no queues, or this user may not list them
                 message = "the scheduled and failed jobs of topic %r were not checked: %s"
                 Logger("streamlog.topics").log(INFO, message, self._topic, error)
 
-    def _is_replaced(self, record: Record) -> bool:
+    def _may_have_jobs(self) -> bool:
+        has_queues = is_remote(self._cluster) or SHARE_STATE_TOPIC in backend_of(self._cluster).topics
+        return has_queues and not self._formats.is_table
+
+    @cached_property
+    def _finished(self) -> FinishedJobs | None:
+        if self._may_have_jobs() and not is_event_store(backend_of(self._cluster).topic(self._topic).config):
+            with suppress(StreamlogError):  # as in `_jobs`
+                return finished_jobs(self._cluster, self._topic)
+        return None
+
+    @cached_property
+    def _expired(self) -> range:
+        return RetentionLimits(self._cluster, self._topic).expired_times()
+
+    def _is_live(self, record: Record) -> bool:
         if not self._formats.is_table:
+            return self._finished is None or not self._finished.has(record)
+        if not is_row(record, self._expired):
             return False
-        if record.value is None:
-            return True
         if record.partition not in self._latest:
             self._latest[record.partition] = {own.key: own.offset for own in self._records(record.partition)}
-        return self._latest[record.partition].get(record.key) != record.offset
+        return self._latest[record.partition].get(record.key) == record.offset
 
 
 class _Side:
@@ -150,10 +174,6 @@ class _Side:
     def __init__(
         self, cluster: ClusterClients, topic: str, formats: Formats, declaration: Declaration, name: str
     ) -> None:
-        # These modules are too slow to import for the declaration of a new topic.
-        from streamlog.files.declared_input import DeclaredInput
-        from streamlog.values.class_changes import is_widening
-
         self.name = name
         own: Encoding = getattr(declaration.own, name)
         earlier: list[Encoding] = [getattr(other, name) for other in declaration.earlier]
@@ -168,7 +188,14 @@ class _Side:
             if not is_widening(old, own)
         ]
         self._is_first = declaration.is_first
-        self.is_checked = own.format not in _UNCHECKED and (self._is_first or bool(self._writers))
+        last: Encoding | None = getattr(declaration.last, name, None)
+        # Without accepted types, a description does not have all defaults.
+        readings = ChangedReadings(last, own) if last and last.accepted and own.accepted else None
+        self._readings = readings if readings and readings.are_possible else None
+        self._is_table = formats.is_table
+        self.is_checked = own.format not in _UNCHECKED and bool(
+            self._is_first or self._writers or self._readings
+        )
         codec = getattr(formats, name)
         self._codec = codec
         self._decode: Any = self.is_checked and record_deserializer(
@@ -185,6 +212,20 @@ class _Side:
 
     def problem(self, record: Record) -> str | None:
         """Describe why a record's key or value cannot be read correctly, unless it is a stray record."""
+        if problem := self._unreadable(record):
+            return f"{problem}. {_OVERRIDE}"
+        return self._changed_reading(record)
+
+    def _changed_reading(self, record: Record) -> str | None:
+        if self._readings is None or (data := getattr(record, self.name)) is None:
+            return None
+        with suppress(*UNDECODABLE, DeserializationError):  # a stray record
+            if change := self._readings.first_in(self._plain(data)):
+                rewritten = self._plain(self._codec.serialize(self._decode(record)))
+                return _described(change, self._is_table, self._readings.first_in(rewritten) == change)
+        return None
+
+    def _unreadable(self, record: Record) -> str | None:
         problem = self._own_problem(record)
         if problem is None or self._is_first:
             return problem
@@ -222,9 +263,6 @@ class _Side:
 
     def _varying(self, data: bytes, read: Any, read_again: Callable[[], Any]) -> list[str]:
         """Return the fields that a record lacks, if their default factories give results that vary."""
-        from streamlog.values.class_changes import varying_fields
-        from streamlog.values.outside_reads import observed_call
-
         with suppress(*UNDECODABLE, TypeError):
             fields = varying_fields(self._plain(data), self._types)
             if not fields or frozenset(fields) in self._harmless:
@@ -244,6 +282,29 @@ class _Side:
         return field.default_is_external or any(
             own.kind == "date" for own in alternatives(field.type, self._types)
         )
+
+
+def _described(change: ChangedReading, is_table: bool, omits_defaults: bool) -> str:
+    """Describe a record that the new class would read differently, and the steps that avoid it."""
+    old, new = repr(change.path + change.old.name), repr(change.path + change.new.name)
+    if not change.is_rename:
+        problem = f"lacks {new}, whose default has changed from {change.old.default!r:.80} to {change.new.default!r:.80}"
+        steps = "Declare the class with the old default, call update_all(lambda key, row: row), and then change it"
+        if omits_defaults:
+            steps = f"The class omits defaults, so turn that off first. {steps}"
+    elif old == new:
+        problem = f"has {new} under an alias that the class no longer reads"
+        steps = "Declare the class with the alias, call update_all(lambda key, row: row), and then remove it"
+    else:
+        problem = f"has a value for {old}, which the class has lost, and none for its new field {new}"
+        steps = (
+            f"If that is a rename, add {new} and keep {old}, copy the values with update_all, and remove {old} in a "
+            "later declaration. Otherwise, make the two changes in two declarations"
+        )
+    if not is_table:
+        kept = "name" if change.is_rename else "default"
+        steps = f"Keep the old {kept}, or use a new topic. replace=True changes the old records too"
+    return f"{problem}. {steps}"
 
 
 def _may_be_text(record: Record) -> bool:

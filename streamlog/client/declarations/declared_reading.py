@@ -6,11 +6,9 @@ another member of the stored union      never; the error's cause is an `OtherMem
 an import, before the declaration       as if it had been imported afterwards
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, get_args, get_origin
+from typing import Any, Final, Literal, TypedDict, get_args, get_origin
 
 import msgspec
 
@@ -26,12 +24,10 @@ from streamlog.values.class_fields import fields_of_class, has_fields
 from streamlog.values.dataclass_unions import TAG
 from streamlog.values.descriptions import Description, merged
 from streamlog.values.foreign_types import union_members
-
-if TYPE_CHECKING:
-    from streamlog.client.handles import Formats
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import Headers
-    from streamlog.values.descriptions import Encoding
+lazy from streamlog.client.handles import Formats
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.record import Headers
+lazy from streamlog.values.descriptions import Encoding
 
 REFRESH_MS: Final = 1_000
 """The time for which a tag that is in no stored union counts as ordinary data, without another check."""

@@ -1,36 +1,32 @@
 """The implementation of `Cluster.declare_topic`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import structs
 
 from streamlog.client.cluster_core import backend_of, is_remote
-from streamlog.client.declarations.declaration_checks import check_records
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.default_retention import RETENTION, default_retention_ms, keep_records
 from streamlog.client.declarations.descriptions import Declaration
 from streamlog.client.declarations.existing_topics import check_declaration
-from streamlog.client.declarations.indexing import apply_index, check_indexable
-from streamlog.client.declarations.key_order import stored_key_order, with_key_order
 from streamlog.client.declarations.option_edits import OptionEdits
+from streamlog.client.declarations.stated_retention import LIMITS, check_omitted_limits, note_stated_limits
 from streamlog.client.declared_formats import declared_serde, encoding_of
 from streamlog.client.handles import Formats, declared_tables
 from streamlog.client.serde import SchemaSerde
-from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_values import last_known_values
 from streamlog.core.cluster.topic_changes import INDEX, validate_topic_name
 from streamlog.errors import ConfigError, ReadOnlyError, TopicAlreadyExistsError
 from streamlog.errors.wording import invalid_argument
 from streamlog.values.descriptions import EVENTS, TABLE, Description
+lazy from streamlog.client.declarations.declaration_checks import check_records
+lazy from streamlog.client.declarations.indexing import apply_index, check_indexable
+lazy from streamlog.client.declarations.key_order import stored_key_order, with_key_order
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.derived_topics import readable_config
 
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
-
-LIMITS: Final = (RETENTION, "retention.bytes")
 POLICY: Final = "cleanup.policy"
 EXPIRING: Final = "compact,delete"
 
@@ -66,6 +62,8 @@ def declare_topic(
     overrides = {option: value for option, value in overrides.items() if option != INDEX}
     if table and existed and _ignores_limits(cluster, name, overrides):
         overrides[POLICY] = EXPIRING
+    if existed:
+        check_omitted_limits(cluster, name, overrides)
     # The defaults are not compared, because the program has not asked for them.
     edits = OptionEdits(cluster, name, overrides)
     if edits.outdated:
@@ -76,7 +74,7 @@ def declare_topic(
         formats = formats._replace(key=with_key_order(formats.key, order))
     declaration = Declaration(cluster, name, description, replaces=replace)
     formats = bound_formats(cluster, name, formats, declaration.merged.value)
-    if existed:
+    if existed and (declaration.is_first or declaration.earlier):
         check_records(cluster, name, formats, declaration)
     # In a directory, `keep_records` removes the week that the topic of a Kafka client gets.
     has_default = is_remote(cluster) or backend_of(cluster).config.has_retention
@@ -84,6 +82,7 @@ def declare_topic(
         _check_rows_stay(cluster, name)
     declaration.store()
     edits.apply(is_table=table)
+    note_stated_limits(cluster, name, overrides)
     for codec, is_key in (formats.key, True), (formats.value, False):
         if isinstance(codec, SchemaSerde) and codec.model is not None and codec.auto_register:
             with suppress(ReadOnlyError):  # the schema is the description of such a topic

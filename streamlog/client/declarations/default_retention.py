@@ -1,18 +1,14 @@
 """Keep Kafka's default retention from deleting the records of a declared topic."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import backend_of, is_remote
-from streamlog.client.services.derived_topics import readable_config
 from streamlog.config.cluster_config import FROM_KAFKA_CLIENT, KAFKA_RETENTION_MS
 from streamlog.errors import ConfigError, ReadOnlyError
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.derived_topics import readable_config
 
 RETENTION: Final = "retention.ms"
 

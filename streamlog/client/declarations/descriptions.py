@@ -5,26 +5,25 @@ The topic of `flow_registry` has these JSON records for each topic ID:
     topic:NAME:ID:DIGEST           each distinct description
     topic:NAME:ID:output:DIGEST    the `values.output_types` of one application
     topic:NAME:ID:tables           the `files.source_tables` of a database source
+    topic:NAME:ID:import           the `FirstImport` of a source
     topic:NAME:ID:options          the `option_edits` of its declarations
+    topic:NAME:ID:limits           their `stated_retention`
 
 Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
 has a new ID, and so no description.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from hashlib import sha256
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from hashlib import sha256
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of
-from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.client.services.flow_values import current_values
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import (
@@ -36,19 +35,29 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.files.source_tables import SourceTable
 from streamlog.values.descriptions import Description, contradiction, is_same_declaration, merged
-from streamlog.values.output_types import OutputTypes, common_types
 from streamlog.values.shapes import ANY
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.flow_registry import latest_values, write_values
+lazy from streamlog.files.source_tables import SourceTable
+lazy from streamlog.values.output_types import OutputTypes, common_types
 
 TIMEOUT_MS: Final = 30_000
 _OUTPUT: Final = b"output:"
 _TABLES: Final = b"tables"
 _OPTIONS: Final = b"options"
+_LIMITS: Final = b"limits"
 _STRAYS: Final = b"strays"
+_IMPORT: Final = b"import"
+
+
+class FirstImport(msgspec.Struct, frozen=True):
+    """The import or snapshot with which a topic began. Its rows existed before they were copied."""
+
+    connector: str
+    until_ms: int
+    """The time at which the last of its rows so far was written."""
+    is_complete: bool = False
 
 
 def _digest(data: bytes) -> bytes:
@@ -61,7 +70,7 @@ def _decoded(records: dict[bytes, bytes]) -> Iterator[tuple[Description, set[byt
     Storage format 4 had the accepted types of each class in an array, under the key of the rest and a further digest.
     """
     for key, value in records.items():
-        if key == _OPTIONS:
+        if key in (_OPTIONS, _LIMITS, _IMPORT):
             continue
         arrays = [other for other in records if other.startswith(key + b":")]
         with suppress(msgspec.DecodeError):
@@ -276,6 +285,17 @@ def source_tables_of(cluster: ClusterClients, topic: str) -> list[SourceTable]:
     return stored.tables if has_one_source and not has_class else []
 
 
+def first_import_of(cluster: ClusterClients, topic: str) -> FirstImport | None:
+    """Return the import with which an existing topic began, if it began with one."""
+    data = _Stored(cluster, topic, warns=False).values.get(_IMPORT)
+    return None if data is None else msgspec.json.decode(data, type=FirstImport)
+
+
+def store_first_import(cluster: ClusterClients, topic: str, first: FirstImport) -> None:
+    """Store the result of `first_import_of`."""
+    _Stored(cluster, topic, warns=False).store({_IMPORT: msgspec.json.encode(first)})
+
+
 def stored_option_edits(cluster: ClusterClients, topic: str) -> bytes | None:
     """Return the record of the options that declarations have changed, if there is one."""
     return _Stored(cluster, topic, warns=False).values.get(_OPTIONS)
@@ -284,6 +304,16 @@ def stored_option_edits(cluster: ClusterClients, topic: str) -> bytes | None:
 def store_option_edits(cluster: ClusterClients, topic: str, edits: bytes) -> None:
     """Replace the record of the options that declarations have changed."""
     _Stored(cluster, topic, warns=False).store({_OPTIONS: edits})
+
+
+def stored_stated_limits(cluster: ClusterClients, topic: str) -> bytes | None:
+    """Return the record of the retention limits that declarations have stated, if there is one."""
+    return _Stored(cluster, topic, warns=False).values.get(_LIMITS)
+
+
+def store_stated_limits(cluster: ClusterClients, topic: str, limits: bytes) -> None:
+    """Replace the record of the retention limits that declarations have stated."""
+    _Stored(cluster, topic, warns=False).store({_LIMITS: limits})
 
 
 def stored_stray_partitions(cluster: ClusterClients, topic: str) -> list[int] | None:
@@ -303,6 +333,7 @@ class Declaration:
     Attributes:
         own: Its description.
         earlier: The declarations whose records it has yet to be checked against.
+        last: The newest declaration, if this one is new and has to read the records as that one does.
         is_first: Whether the topic has had no declaration, so that its records can be anything.
         merged: The combination of all declarations, including this one.
 
@@ -324,6 +355,7 @@ class Declaration:
         self._replaced = self._stored.descriptions if replaces else untyped
         self.is_first = not (known or replaces)
         self.earlier = [] if own in known or untyped else similar or known
+        self.last = known[-1] if self.earlier else None
         self.merged = merged([*known, own])
         if not replaces:
             self._check(self._stored)
@@ -360,6 +392,8 @@ def copy_description(source: ClusterClients, topic: str, target: ClusterClients,
     stored = _Stored(target, target_topic)
     stored.write_outputs(original.outputs)
     stored.write_tables(original.tables)
+    if (first := original.values.get(_IMPORT)) != stored.values.get(_IMPORT) and first:
+        stored.store({_IMPORT: first})
     replaced = [
         old
         for old in stored.descriptions

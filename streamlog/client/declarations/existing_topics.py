@@ -4,19 +4,15 @@ Each argument must equal either the topic's present value or the one that it was
 therefore still starts after an operator has altered its topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.declarations.default_retention import adopt_week
+from streamlog.client.declarations.stated_retention import LIMITS
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import TopicAlreadyExistsError
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def check_declaration(
@@ -38,8 +34,10 @@ def check_declaration(
 
     def mismatch(option: str, wanted: object, existing: object, change: str) -> TopicAlreadyExistsError:
         remark = " (Kafka does not record how a topic was created)" if is_remote(cluster) else ""
+        # A declaration cannot omit a retention that an earlier one has stated.
+        keeping = f"pass {option.replace('.', '_')}={existing}" if option in LIMITS else "omit the argument"
         return TopicAlreadyExistsError(
-            f"topic {name!r} already exists with {option}={existing}, not {wanted}{remark}; omit the argument "
+            f"topic {name!r} already exists with {option}={existing}, not {wanted}{remark}; {keeping} "
             f"to use the topic as it is{change}",
             topic=name,
             option=option,

@@ -1,34 +1,28 @@
-"""Reject a program that would keep the expired rows of a declared table on Apache Kafka.
+"""Reject a program that would keep the expired rows of a table on Apache Kafka.
 
 Only a directory's cleaner writes the tombstones from which such a program learns of them (`cluster.holds.expiry`).
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import is_remote
-from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.declarations.tables import is_described_as_table
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.config.durations import format_duration
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError, UnsupportedOperationError
-from streamlog.values.descriptions import TABLE, merged
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 KEEP_VARIABLE: Final = "STREAMLOG_KEEP_EXPIRED_ROWS"
 """The environment variable that lists the tables whose expired rows the user wants to keep."""
 
 
 def row_retention_ms(cluster: ClusterClients, topic: str) -> int | None:
-    """Return the time after which the rows of a declared table expire, or None for any other topic."""
+    """Return the time after which the rows of a described table expire, or None for any other topic."""
     with suppress(AuthorizationError, UnknownTopicOrPartitionError):
         if (row_ms := RetentionLimits(cluster, topic).current().row_ms) is not None:
-            description = merged(descriptions_of(cluster, topic))
-            return row_ms if description.is_declared and description.kind == TABLE else None
+            return row_ms if is_described_as_table(cluster, topic) else None
     return None
 
 

@@ -1,33 +1,24 @@
 """Start and describe the holds that keep compaction from removing what a table's readers need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from datetime import UTC
+from typing import Any, Final
 
-from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.declarations.tables import is_described_as_table
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.core.table_holds import STALLED_DAYS_MAX
+from streamlog.dates import datetime
 from streamlog.errors import CommitFailedError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.values.descriptions import TABLE, merged
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.table_holds import Hold
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.table_holds import Hold
 
 START: Final = "streamlog.start"
 """The metadata of an offset that was committed only to hold a table."""
-
-
-def is_table(cluster: ClusterClients, topic: str) -> bool:
-    """Return whether an existing topic is described as a table."""
-    return merged(descriptions_of(cluster, topic, warns=False)).kind == TABLE
 
 
 def hold_tables(
@@ -44,7 +35,7 @@ def _commit_starts(
     cluster: ClusterClients, group: ConsumerGroup, consumer: Consumer, assigned: Sequence[TopicPartition]
 ) -> None:
     new = set(assigned).difference(committed_with_metadata(group, list(assigned)))
-    tables = {topic for topic in {tp.topic for tp in new} if is_table(cluster, topic)}
+    tables = {topic for topic in {tp.topic for tp in new} if is_described_as_table(cluster, topic)}
     if tables:
         starts = {tp: consumer.position(tp) for tp in sorted(new) if tp.topic in tables}
         consumer.commit({tp: OffsetAndMetadata(offset, START) for tp, offset in starts.items()})

@@ -1,9 +1,7 @@
 """The option `index` in a declaration, and the wait until the existing records of a topic are in a key index."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.reading.record_decoder import key_forms_of
@@ -11,11 +9,9 @@ from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.core.cluster.topic_changes import INDEX, is_indexed
 from streamlog.errors import ConfigError
 from streamlog.storage.key_entries import LOOKUP_INDEX, KeyIndex
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.client.serde import Serde
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.serde import Serde
 
 INDEX_POLL_MS: Final = 5
 INDEX_STALLED_MS: Final = 5_000

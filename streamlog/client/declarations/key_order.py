@@ -5,19 +5,15 @@ An import of files writes `{"day":1,"store":"x"}`, and a class with the fields `
 therefore stores the order that it finds, and every later writer follows it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client import serde
 from streamlog.client.declarations.declaration_checks import sample_keys
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.values.described_values import UNDECODABLE
 from streamlog.values.keys import field_names, in_order
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def stored_key_order(cluster: ClusterClients, topic: str, codec: serde.Serde[Any]) -> tuple[str, ...]:

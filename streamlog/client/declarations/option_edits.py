@@ -10,13 +10,10 @@ An edit is stored before the topic is altered, and marked as applied afterwards,
 was interrupted. A topic on Apache Kafka is never altered, because it does not show who has set an option.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from importlib import import_module
 from itertools import chain
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -24,15 +21,14 @@ from streamlog.client import serde
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote, runtime_of
 from streamlog.client.declarations.descriptions import store_option_edits, stored_option_edits
 from streamlog.client.handles import DELETE, Formats
-from streamlog.client.reading.log_follower import LogFollower, stable_ranges
-from streamlog.client.reading.record_decoder import records_in
-from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.config import TopicConfig
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+lazy from streamlog.client.reading.record_decoder import records_in
+lazy from streamlog.client.reading.retention_limits import RetentionLimits
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topics.topic_records import TopicRecords
 
 DEPLOY_MS: Final = 86_400_000
 """The time for which the previous version of a program may still be started."""
@@ -132,14 +128,13 @@ class OptionEdits:
         if not (expired := RetentionLimits(cluster, self._topic).expired_times()):
             return
         admin_of(cluster).clean()  # whole batches are much faster to delete
-        records = import_module("streamlog.client.topics.topic_records")  # tables build on this package
-        table = records.TopicRecords(cluster, self._topic, Formats(serde.BYTES, serde.BYTES, True))
+        table = TopicRecords(cluster, self._topic, Formats(serde.BYTES, serde.BYTES, True))
         # It rejects False.
         renew = cluster.topic(self._topic).config["message.timestamp.type"] == "LogAppendTime"
         follower = LogFollower(cluster, self._topic)
         stored = chain.from_iterable(map(records_in, follower.read(stable_ranges(follower.views()[1]))))
         for key in {record.key for record in stored if record.timestamp in expired}:
-            table.updating(key, lambda row: DELETE if row is None else row, None, renew).run()
+            table.update(key, lambda row: DELETE if row is None else row, None, renew)
 
     def _store(self, *, is_applied: bool) -> None:
         for option in self._changes:

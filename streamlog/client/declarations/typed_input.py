@@ -1,7 +1,5 @@
 """Check the keys and values that a user gives to a command or to the console against a topic's declarations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from streamlog.files.declared_input import DeclaredInput

@@ -1,36 +1,32 @@
 """The batch that holds the events of one append."""
 
-from __future__ import annotations
-
 import math
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final
+lazy from collections.abc import Iterable
+
+from msgspec import Struct
 
 from streamlog.errors import RecordTooLargeError
 from streamlog.format.batch import seal_columnar
 from streamlog.format.batch_columnar import CONSTANT_RECORDS_MAX
 from streamlog.record import Headers
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.format.batch import Batch
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.client.backend import LogBackend
-    from streamlog.format.batch import Batch
-
-T = TypeVar("T")
 UNCHECKED_BYTES: Final = 1024 * 1024
 """The size up to which only the leader compares an append with the topic's limit."""
 
-EncodedEvent = tuple[bytes | None, Headers, int]
+type EncodedEvent = tuple[bytes | None, Headers, int]
 """An event's value, headers and timestamp."""
 
 
-class _Column(Generic[T]):
+class _Column[T](Struct):
     """The keys, values or headers of a batch, which stores them only once if they are all equal."""
 
-    def __init__(self, equal_max: float = math.inf) -> None:
-        self._equal_max = equal_max
-        self.items: list[T] = []
-        self._size_bytes, self._is_constant = 0, True
+    _equal_max: float = math.inf
+    items: list[T] = []
+    _size_bytes: int = 0
+    _is_constant: bool = True
 
     def add(self, item: T, size_bytes: int) -> int:
         """Add an item, and return a lower bound of the column's encoded size."""

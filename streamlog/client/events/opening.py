@@ -1,12 +1,10 @@
 """Create an event store, or turn an existing topic into one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
-from streamlog.broker.requests.conditional_batches import is_misplaced
+from streamlog.broker.requests.event_keys import is_misplaced
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.declarations.declared_reading import bound_formats
 from streamlog.client.declarations.descriptions import (
@@ -35,10 +33,8 @@ from streamlog.errors import (
 )
 from streamlog.storage.key_entries import EVENT_INDEX
 from streamlog.values.descriptions import EVENTS, Description
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def open_event_store(

@@ -1,17 +1,11 @@
 """The events that a `process` handler has returned, and that its worker writes only at the end of the poll."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from streamlog.client.groups.processing import ProcessWorker, handling_worker
 from streamlog.client.groups.worker import current_worker
 from streamlog.record import NO_TIMESTAMP, Record
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
+lazy from streamlog.client.backend import LogBackend
 
 
 def pending_events(backend: LogBackend, topic: str, number: int, key: bytes) -> list[Record]:

@@ -6,10 +6,9 @@ sees. A guest also sees the stored one if a replica has just failed, or if the o
 waits until the key's records that were already in the log are below it.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -17,13 +16,11 @@ from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
 from streamlog.storage.key_reading import KeyReader
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.client.backend import LogBackend, ReaderBackend
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.client.backend import LogBackend, ReaderBackend
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
 
 PAUSE_MS_MAX: Final = 32
 _RETRIED: Final = (*TRANSIENT_ERRORS, ClosedError)  # a broker's store closes when the broker stops
@@ -105,3 +102,47 @@ def records_between(
         return reader.read(key, start, end)[0]
 
     return read_key(cast("LogBackend", backend_of(cluster)), topic, number, key, read, keeps_copies=True)
+
+
+class KeyHistories:
+    """Reads a key's records from several partitions of a topic. Only one thread at a time may use it.
+
+    If one broker has the only replica of all partitions, one snapshot serves them, because opening it takes longer
+    than searching an index.
+    """
+
+    def __init__(self, cluster: ClusterCore, topic: str) -> None:
+        self._cluster, self._topic = cluster, topic
+        self._backend = cast("LogBackend", backend_of(cluster))
+        self._views: Sequence[ReplicaState] = ()
+        self._ranges: list[tuple[int, int]] = []
+        """The stable offsets in `_views`."""
+        self._log_ids: list[int] | None = None
+        """The log of each partition, if they are all in one store."""
+
+    def read(
+        self, key: bytes, numbers: Sequence[int], topic_id: str, views: Sequence[ReplicaState]
+    ) -> list[Record]:
+        """Return what `records_between` does for the stable offsets of some partitions in a result of `topic_views`."""
+        if views is not self._views:
+            self._use(topic_id, views)
+        ranges, log_ids = self._ranges, self._log_ids
+        if log_ids is None:
+            read_one = partial(records_between, self._cluster, self._topic)
+            return [record for number in numbers for record in read_one(number, key, *ranges[number])]
+
+        def read_all(first: KeyReader, _: ReplicaState) -> list[Record]:
+            records = first.read(key, *ranges[numbers[0]])[0]
+            for number in numbers[1:]:
+                records += first.of_partition(log_ids[number], number).read(key, *ranges[number])[0]
+            return records
+
+        return read_key(self._backend, self._topic, numbers[0], key, read_all, keeps_copies=True)
+
+    def _use(self, topic_id: str, views: Sequence[ReplicaState]) -> None:
+        image = self._backend.topic(self._topic)
+        brokers = {broker for partition in image.partitions for broker in partition.replicas}
+        is_one_store = image.topic_id == topic_id and len(brokers) == 1
+        self._log_ids = [partition.log_id for partition in image.partitions] if is_one_store else None
+        self._ranges = [(view.log_start_offset, view.last_stable_offset) for view in views]
+        self._views = views

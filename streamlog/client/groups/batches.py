@@ -10,8 +10,6 @@ Invariants:
     record that fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

@@ -1,11 +1,10 @@
 """The `ConsumerGroup` class: members, lag, committed offsets and `run`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
+from datetime import timedelta
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import Any, Final, Generic
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -30,22 +29,21 @@ from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig
 from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
+from streamlog.dates import datetime
 from streamlog.errors import ConfigError, GroupIdNotFoundError, IllegalStateError, NonEmptyGroupError
 from streamlog.errors.wording import plural
 from streamlog.record import K_co, OffsetAndMetadata, Record, TopicPartition, V_co
+lazy from streamlog.client.active_runs import ActiveRuns
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.groups.handling import GroupRun
+lazy from streamlog.client.groups.worker import Run
+lazy from streamlog.client.notebook_tables import group_html
+lazy from streamlog.client.recording import HandlerRecorder
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.letters import DeadLetters
+lazy from streamlog.runtime.hooks.signals import ended_by_sigterm
 
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-
-    from streamlog.client.active_runs import ActiveRuns
-    from streamlog.client.backend import Backend
-    from streamlog.client.groups.handling import GroupRun
-    from streamlog.client.groups.worker import Run
-    from streamlog.client.recording import HandlerRecorder
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.services.letters import DeadLetters
-
-Position = str | int | Mapping[TopicPartition, int]
+type Position = str | int | Mapping[TopicPartition, int]
 SINK_PREFIX: Final = "connect-"
 RESET: Final = "streamlog.reset"
 """The metadata of a sink's offsets after `reset_offsets`. A sink that stores its own positions adopts those."""
@@ -143,8 +141,10 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         cluster_runs: Callable[[], ActiveRuns] | None = None,
         before_reset: Callable[[str], None] = lambda group_id: None,
         cluster: ClusterClients | None = None,
+        supersede_copies: Callable[[Mapping[TopicPartition, int]], None] = lambda starts: None,
     ) -> None:
         super().__init__(backend, group_id, cluster_runs)
+        self._supersede_copies = supersede_copies
         self._cluster = cluster
         self._before_reset = before_reset
         self._on_delete = on_delete
@@ -165,8 +165,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
     def _repr_html_(self) -> str | None:
         """Return a table of the group's partitions for notebooks."""
-        from streamlog.client.notebook_tables import group_html
-
         return group_html(self)
 
     # -- members ---------------------------------------------------------------------------------------------
@@ -351,6 +349,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
                 )
             target = self._offsets.target(to, self.topics, chosen)
             if target and not dry_run:
+                self._supersede_copies(target)
                 self._offsets.store(target, RESET if self.group_id.startswith(SINK_PREFIX) else "")
                 self._on_reset(self.group_id)
             return target
@@ -431,8 +430,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
             ```
         """
         options["stop_at_end"] = stop_at_end
-        from streamlog.client.groups.handling import GroupRun
-
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
         return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
 
@@ -470,8 +467,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
             group.run_batches(lambda records: print(len(records)), max_poll_records=1000, stop_at_end=True)
             ```
         """
-        from streamlog.client.groups.handling import GroupRun
-
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
         run = GroupRun(self._backend, self, handler, workers, policy, {**options, "stop_at_end": stop_at_end})
         run.takes_batches = True
@@ -480,8 +475,6 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
     """Execute a blocking run."""
-    from streamlog.runtime.hooks.signals import ended_by_sigterm
-
     with ended_by_sigterm(run.stop), stoppable(run):
         run.run(prepare_outputs(group, run.to, run.policy.dead_letters))
     return run.report()

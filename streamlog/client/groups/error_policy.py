@@ -7,11 +7,9 @@ an attempt fails --> retry_delay_ms --> a delay: try again
 A handler steers the first decision by raising `Retry` or `Reject`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any, Final, NoReturn
 
 from streamlog.client.handles import (
@@ -19,10 +17,11 @@ from streamlog.client.handles import (
     name_of,
 )
 from streamlog.config.durations import AWARE_DATETIME, duration_ms, http_date_ms, parse_duration, timestamp_ms
-from streamlog.core.cluster.topic_changes import validate_topic_name
+from streamlog.dates import datetime
 from streamlog.errors.schemas import is_fault_of_record, is_mistake
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import Record
+lazy from streamlog.core.cluster.topic_changes import validate_topic_name
 
 BACKOFF: Final = 0.1
 """The default delay before the first retry, in seconds."""

@@ -1,24 +1,19 @@
 """Read a group's committed offsets, compute its lag, and reset its offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from datetime import datetime
-from typing import TYPE_CHECKING
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, settled_view_of, view_of
 from streamlog.client.consuming.offsets import OffsetLookup, checked_partitions
 from streamlog.client.listings import describe_listed
 from streamlog.core.group import group_events as events
 from streamlog.core.group.lag import partition_lag, partitions_read
+from streamlog.dates import datetime
 from streamlog.errors import ConfigError
 from streamlog.record import NO_LEADER_EPOCH, OffsetAndMetadata, TopicPartition
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.config import ConsumerConfig
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.config import ConsumerConfig
-
-Offsets = dict[TopicPartition, int]
+type Offsets = dict[TopicPartition, int]
 
 
 class GroupOffsets:

@@ -4,32 +4,27 @@ Invariant: if one worker fails, all workers stop and commit their completed reco
 raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import inspect
 
-from streamlog.client.groups.batches import BatchWorker
-from streamlog.client.groups.thread_errors import explain_thread_error
 from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
 from streamlog.runtime.hooks.signals import stop_threads_after
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.groups.error_policy import ErrorPolicy
-    from streamlog.client.report import Report
-    from streamlog.client.services.letters import DeadLetters
-    from streamlog.runtime import Task
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.batches import BatchWorker
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.groups.error_policy import ErrorPolicy
+lazy from streamlog.client.groups.thread_errors import explain_thread_error
+lazy from streamlog.client.report import Report
+lazy from streamlog.client.services.letters import DeadLetters
+lazy from streamlog.runtime import Task
 
 
 def check_blocking(handler: object) -> None:
     """Raise ConfigError if the handler is a coroutine function, because its result would never be awaited."""
-    import inspect
-
     if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(
         vars(type(handler)).get("__call__")
     ):

@@ -4,8 +4,6 @@ The log does not show who wrote a record, so each writer reports it (`producing/
 handler's if it is made in the handler's context. A helper thread has no such context, and looks like any other thread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
@@ -102,6 +100,8 @@ class OwnWrites:
 
     def clear(self) -> None:
         """Forget all writes, except the handler's that have yet to reach the log."""
+        if not self._topics:
+            return
         writes = self.by_handler.pending.copy()
         self.by_handler = _Writes(write for write in writes if _unsettled_batches(write))
         self.by_others = _Writes()

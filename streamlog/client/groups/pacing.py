@@ -4,12 +4,9 @@ A member commits and rejoins its group only between polls. With a slow handler, 
 for minutes. This module does no I/O and reads no clock.
 """
 
-from __future__ import annotations
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from streamlog.config import ConsumerConfig
+lazy from streamlog.config import ConsumerConfig
 
 INTERVAL_MS_MAX: Final = 1_000
 

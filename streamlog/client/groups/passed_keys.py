@@ -1,10 +1,8 @@
 """Convert the key that `process` passes from a record to an output whose topic has keys of another format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client import serde
 from streamlog.client.declared_formats import key_parser
@@ -12,10 +10,8 @@ from streamlog.client.groups.worker import current_worker
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.errors import SerializationError
 from streamlog.values.keys import text_of, written_key
-
-if TYPE_CHECKING:
-    from streamlog.client.record_serdes import RecordSerializer
-    from streamlog.record import Record
+lazy from streamlog.client.record_serdes import RecordSerializer
+lazy from streamlog.record import Record
 
 
 def class_of(codec: serde.Serde[Any]) -> Any:

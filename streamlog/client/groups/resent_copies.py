@@ -10,14 +10,14 @@ The copy has the original's key, value and headers, followed by these headers:
 The headers count only in that topic. A program that forwards a copy with its headers to another topic
 therefore does not make that topic's readers skip it.
 
-Every consumer skips the copies for other groups when it fetches, unless `keep_resent_copies` was called for it.
+Every consumer skips the copies for other groups when it fetches, unless `keep_resent_copies` was called for it. It
+also skips its own group's `superseded_copies`.
 """
-
-from __future__ import annotations
 
 from contextlib import suppress
 from itertools import compress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from collections.abc import Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -25,21 +25,19 @@ from msgspec.structs import replace
 from streamlog.client.cancellation import check_cancelled
 from streamlog.format import resent_headers
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-    from streamlog.record import Headers, Record
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Headers, Record
 
 POLL_SECONDS: Final = 0.25
+MARKS_PREFIX: Final = "connect-resent-"
+"""The start of the name of each topic in which `resend` notes its progress."""
 TIMESTAMP: Final = resent_headers.TIMESTAMP
 GROUP: Final = resent_headers.GROUP
 TOPIC: Final = resent_headers.TOPIC
 FAILURE: Final = resent_headers.FAILURE
 
-Content = tuple[int, bytes | None, bytes | None]
+type Content = tuple[int, bytes | None, bytes | None]
 
 
 class Failure(NamedTuple):

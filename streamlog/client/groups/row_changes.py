@@ -1,25 +1,24 @@
 """Keep a `process` worker from overwriting changes that others make to the rows that its handler has read.
 
-    handle a poll --> send and flush --no rival--> commit
-          ^                  +--rival--> abort --> claim the rows --> poll only the same records --+
+    handle a poll --> check its rows --no rival--> commit
+          ^                  +--rival--> abort --> poll only the same records --> claim the rows --+
           +----------------------------------------------------------------------------------------+
 
 `topics/overwrites.py` defines a rival. Plain writes ignore claims, so each further conflict makes the polls smaller.
-If even a single record keeps losing, the worker backs off and keeps trying. It makes no claims on Apache
-Kafka, where they would hide rows from lookups. Without a transaction it makes none either, and checks before it sends.
+If even a single record keeps losing, the worker backs off and keeps trying. Apache Kafka has no claims. With
+`exactly_once=False` the worker makes none either, and checks before it sends.
 
 The handler's own records are not rivals (`own_writes.py`). Those of a thread that works for the handler are, and would
 win for ever. Such a thread is in this process and is idle while the worker backs off, so after `LOCAL_LOSSES_MAX` losses
 to writers like that, the worker ends the run.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -27,19 +26,21 @@ from streamlog.client.groups.row_claims import RowClaims, wait_until
 from streamlog.client.transactions.transaction import Transaction, state_of
 from streamlog.errors import IllegalStateError
 from streamlog.record import NO_TIMESTAMP, Record, RecordMetadata
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.own_writes import OwnWrites
-    from streamlog.client.groups.processing import Output
-    from streamlog.client.producing.producer_batch import SentMany
-    from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress, Rivals, RowRead
-    from streamlog.client.topics.table_rows import TableRows
-    from streamlog.runtime.limited_log import LimitedLog
+lazy from streamlog.broker.requests.commits import RowConditions
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.own_writes import OwnWrites
+lazy from streamlog.client.groups.poll_commits import Parts
+lazy from streamlog.client.groups.processing import Output
+lazy from streamlog.client.producing.producer_batch import SentMany
+lazy from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress, Rivals, RowRead
+lazy from streamlog.client.topics.table_rows import TableRows
+lazy from streamlog.runtime.limited_log import LimitedLog
 
 LOSSES_PER_WARNING: Final = 40
 """The number of consecutive conflicts of a single record for each warning. They take about ten seconds."""
 LOCAL_LOSSES_MAX: Final = 10
+BROKER_CONFLICTS_MAX: Final = 8
+"""The number of times that a `Commit` is sent again if only the broker suspects a rival."""
 _STARVED: Final = (
     "the worker is starved: in each of %d attempts at one record, another writer changed a row of %s after the "
     "handler had read it. It keeps trying. Change such rows only with update() or process(), which take turns"
@@ -47,7 +48,7 @@ _STARVED: Final = (
 
 
 class RowConflict(Exception):
-    """Aborts a transaction that would overwrite another writer's change, or that must yield to a claim."""
+    """Aborts a poll that would overwrite another writer's change, or that must yield to a claim."""
 
 
 class RowChanges:
@@ -79,7 +80,7 @@ class RowChanges:
 
     def close(self) -> None:
         self.writes.close()
-        self.claims.close()
+        self.claims.release()
 
     # -- one poll --------------------------------------------------------------------------------------------
 
@@ -87,6 +88,7 @@ class RowChanges:
         self._reads.clear()
         self._rivals = {}
         self._changes = {}
+        self._has_lost = self._must_yield = False
         self.writes.clear()
 
     def note_read(self, table: TableRows, read: RowRead) -> None:
@@ -135,7 +137,6 @@ class RowChanges:
                 ]
                 self._changes[table.overwrites] = [part]
                 self._rivals[table.overwrites] = rivals
-        self._must_yield = False
         self._has_lost = any(rivals.committed for rivals in self._rivals.values())
         if self._has_lost:
             raise RowConflict
@@ -149,13 +150,50 @@ class RowChanges:
             backend, ongoing = state_of(transaction)
             backend.write_all(ongoing)
         for table in tables:
-            written = map(_written, outputs[table.topic], sent[table.topic].result())
-            if parts := table.overwrites.changes(self._reads[table], written):
-                for part in parts:
-                    self._add_handlers_records(part)
-                self._changes[table.overwrites] = parts
+            self._add_changes(table, map(_written, outputs[table.topic], sent[table.topic].result()))
+        self._check_rivals(in_transaction=True)
+
+    def conditions(self, parts: Mapping[str, Parts], broker_conflicts: int) -> RowConditions | None:
+        """Examine the outputs of a poll that are about to go into a `Commit`, and return its conditions.
+
+        Raises RowConflict.
+        """
+        self._changes = {}
+        views = {table: table.replica.views()[1] for table in list(self._reads) if table.topic in parts}
+        for table, own_views in views.items():
+            written = [
+                Record(table.topic, number, own_views[number].high_watermark, NO_TIMESTAMP, key, value)
+                for number, records in parts[table.topic]
+                if number < len(own_views)  # otherwise the topic was recreated, which the broker reports
+                for key, value in zip(records.keys, records.values, strict=True)
+            ]
+            self._add_changes(table, written)
+        self._check_rivals(in_transaction=False)
+        if broker_conflicts >= BROKER_CONFLICTS_MAX:
+            raise RowConflict
+        reads = [
+            part.table_read(table.topic, own_views[part.number])
+            for table, own_views in views.items()
+            for part in self._changes.get(table.overwrites, ())
+        ]
+        return self.claims.conditions(reads) if reads else None
+
+    def yield_to_claim(self) -> NoReturn:
+        """Give up a poll because an earlier writer has claimed one of its rows."""
+        self._must_yield = True
+        raise RowConflict
+
+    def _add_changes(self, table: TableRows, written: Iterable[Record]) -> None:
+        if parts := table.overwrites.changes(self._reads[table], written):
+            for part in parts:
+                self._add_handlers_records(part)
+            self._changes[table.overwrites] = parts
+
+    def _check_rivals(self, *, in_transaction: bool) -> None:
         if self._changes and (
-            not wait_until(self.claims.runtime, self._is_decided) or self._must_yield or self._has_lost
+            not wait_until(self.claims.runtime, partial(self._is_decided, in_transaction))
+            or self._must_yield
+            or self._has_lost
         ):
             raise RowConflict
 
@@ -170,15 +208,16 @@ class RowChanges:
     def _makes_claims(self) -> bool:
         return self._can_abort and not any(table.is_remote for table in self._changes)
 
-    def _is_decided(self) -> bool:
+    def _is_decided(self, in_transaction: bool) -> bool:
         """Look for rivals. Return False if the worker should wait for their transactions to end."""
         self._rivals = {table: table.rivals(parts, self._progress) for table, parts in self._changes.items()}
         found = self._rivals.values()
         is_undecided = any(rivals.undecided for rivals in found)
         self._has_lost = self._has_moved() or any(rivals.committed for rivals in found)
-        self._must_yield = any(self.claims.yields_to(ticket) for rivals in found for ticket in rivals.tickets)
-        if is_undecided and self.claims.ticket is None and self._makes_claims:
-            self._must_yield = True  # the other transaction may be waiting for this one
+        if in_transaction and self._makes_claims:  # otherwise the broker checks the claims with the commit
+            # An undecided transaction may be waiting for this one. Of two workers with tickets, the later yields.
+            may_deadlock = is_undecided and not self.claims.has_ticket
+            self._must_yield = may_deadlock or self.claims.must_yield(self._changes)
         return self._has_lost or self._must_yield or not is_undecided
 
     def _has_moved(self) -> bool:
@@ -213,7 +252,7 @@ class RowChanges:
     def is_repeating(self) -> bool:
         return bool(self._repeated)
 
-    def on_conflict(self, records: list[Record]) -> IllegalStateError | None:
+    def on_conflict(self, records: list[Record], attempt_ms: int) -> IllegalStateError | None:
         """Prepare to handle the records of a poll again. Return the error that ends the run, if any."""
         is_local = False
         if self._repeated and self._has_lost and not self._must_yield:
@@ -230,7 +269,7 @@ class RowChanges:
         if is_local and self._local_losses + 1 >= LOCAL_LOSSES_MAX:
             return self._helper_thread_error()
         if self._makes_claims:
-            self.claims.claim(rows)
+            self.claims.on_conflict(self._changes, attempt_ms)
         self.writes.contested = {table.topic: {row.key for row in written} for table, written in rows.items()}
         self.writes.clear()
         if self._losses:
@@ -282,7 +321,7 @@ class RowChanges:
         if not repeated:  # they were deleted, or another member has them
             self.end_repetition()
             return records, []
-        if not wait_until(self.claims.runtime, lambda: self.claims.is_first(self._progress)):
+        if not self.claims.take_turn(self._progress):
             return [], records
         return repeated, later
 

@@ -1,46 +1,29 @@
 """Let a `process` worker that has lost a conflict go first when it handles the records again.
 
-Without this, a slow handler would never succeed among fast writers. The worker sends its aborted rows again, in a
-second transaction that it never commits. These claims have a ticket in a header. Other workers and calls of `update`
-wait for a lower ticket than their own, so each gets its turn, and no two wait for each other.
+Without this, a slow handler would never succeed among fast writers. The worker claims its rows at their leaders, as
+`update` does (`core.replica.key_claims`), with commits that store nothing. Other workers, `update` and `transact` wait
+for a lower ticket than their own, so each gets its turn, and no two wait for each other.
 
 Claims affect only the order of writers. If one fails or expires, the check before the commit still finds each conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from contextvars import Context
-from math import inf
-from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from msgspec.structs import replace
-
+from streamlog.broker.requests.commits import Commit, RowConditions, TableRead
+from streamlog.client.cluster_core import component_of, runtime_of
+from streamlog.client.producing.attempts import Attempts
+from streamlog.client.producing.committer import Committer
 from streamlog.errors import StreamlogError
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.topics.overwrites import Overwrites, PartitionChanges, Progress
+lazy from streamlog.runtime import Runtime
 
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.topics.overwrites import Overwrites, Progress
-    from streamlog.client.transactions.transaction import Transaction
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.record import Headers, Record
-    from streamlog.runtime import Runtime
-
-HEADER: Final = "streamlog.claim"
-_TICKET: Final = Struct(">qI")
-CLAIM_TIMEOUT_MS: Final = 10_000
-"""The time after which the claims of a stuck or dead worker end."""
 WAIT_MS: Final = 250
 """The time for which a worker waits for others before it polls again."""
 PAUSE_MS_MAX: Final = 16
-
-
-def ticket_of(headers: Headers) -> Ticket | None:
-    """Return the ticket of a claim, or None for any other record."""
-    data = dict(headers).get(HEADER)
-    return _TICKET.unpack(data) if data and len(data) == _TICKET.size else None
+type Rows = Mapping[Overwrites, list[PartitionChanges]]
+"""The rows that a poll has read and changed, by table."""
 
 
 def wait_until(runtime: Runtime, condition: Callable[[], bool], wait_ms: int = WAIT_MS) -> bool:
@@ -60,77 +43,81 @@ def pause(runtime: Runtime, waited_ms: int) -> int:
 
 
 class RowClaims:
-    """The claims of one worker. Its producer is created at the first conflict."""
+    """The claims of one worker in a directory."""
 
-    def __init__(self, runtime: Runtime, make_producer: Callable[[], Producer]) -> None:
-        self.runtime = runtime
-        self._make_producer = make_producer
-        self._producer: Producer | None = None
-        self._transaction: Transaction | None = None
-        self._rows: Mapping[Overwrites, list[Record]] = {}
-        self.ticket: Ticket | None = None
-        """The time of the first conflict, and a number that distinguishes this worker."""
+    def __init__(self, cluster: ClusterCore) -> None:
+        self.runtime = runtime_of(cluster)
+        self._cluster = cluster
+        self._attempts: Attempts | None = None
+        """Set from the first conflict until the worker has finished the records that it repeats."""
+        self._rows: Rows = {}
 
-    def claim(self, rows: Mapping[Overwrites, list[Record]]) -> None:
-        """Replace the claims with copies of some aborted records. An earlier ticket is kept."""
-        runtime = self.runtime
-        ticket = self.ticket or (runtime.clock.wall_ns(), runtime.random.getrandbits(32))
-        self.release()
-        self.ticket = ticket
+    @property
+    def has_ticket(self) -> bool:
+        return self._attempts is not None
+
+    def conditions(self, reads: list[TableRead], *, claims: bool = False) -> RowConditions:
+        """Return the conditions on rows that the worker changes. Without a conflict, it yields to every claim."""
+        attempts = self._attempts or Attempts(self.runtime, WAIT_MS)
+        written: list[tuple[str, bytes | None]] = [
+            (read.topic, key) for read in reads for key in read.keys or ()
+        ]
+        return RowConditions(
+            reads, written, attempts.ticket, attempts.claim_ms if claims else 0, attempts.waited_ms
+        )
+
+    def on_conflict(self, rows: Rows, attempt_ms: int) -> None:
+        """Remember the rows to claim, and how long the failed attempt took. An earlier ticket is kept."""
+        attempts = self._attempts = self._attempts or Attempts(self.runtime, WAIT_MS)
+        attempts.conflicts += 1
+        attempts.attempt_ms = attempt_ms
         self._rows = rows
-        try:
-            Context().run(self._send, ticket)  # the handler must not appear to be in this transaction
-        except StreamlogError:
-            self.close()
 
-    def _send(self, ticket: Ticket) -> None:
-        if self._producer is None:
-            self._producer = self._make_producer()
-        self._transaction = self._producer.transaction().__enter__()
-        for table, records in self._rows.items():
-            claims = [
-                replace(row, headers=(*row.headers, (HEADER, _TICKET.pack(*ticket)))) for row in records
-            ]
-            self._producer.send_many(table.topic, claims)
-        self._producer.flush()
+    def must_yield(self, rows: Rows) -> bool:
+        """Return whether an earlier writer has claimed one of some rows."""
+        return self._send(rows, is_outdated=True)
 
-    def yields_to(self, ticket: Ticket) -> bool:
-        return self.ticket is None or ticket < self.ticket
-
-    def is_first(self, progress: Progress) -> bool:
-        """Return whether the earlier claims and transactions on the rows have ended."""
-        for table, records in self._rows.items():
-            undecided = [(other, ticket_of(other.headers)) for other in table.open_records(records, progress)]
-            claimed = {other.key: other.offset for other, ticket in undecided if ticket == self.ticket}
-            for other, ticket in undecided:
-                # A record that precedes the claim may be committed, because its writer need not have seen the claim.
-                goes_first = self.yields_to(ticket) if ticket else other.offset < claimed.get(other.key, inf)
-                if goes_first:
-                    return False
+    def take_turn(self, progress: Progress) -> bool:
+        """Claim the rows once earlier claims and transactions on them have ended. Return False after `WAIT_MS`."""
+        attempts = self._attempts
+        if attempts is None:
+            return True
+        limit_ms = attempts.waited_ms + WAIT_MS
+        while self._send(self._rows, is_outdated=True, claims=True) or self._is_undecided(progress):
+            if attempts.waited_ms >= limit_ms:
+                return False
+            self.runtime.waiter().wait(attempts.next_pause_ms())
+        attempts.begin()
         return True
 
+    def _is_undecided(self, progress: Progress) -> bool:
+        return any(
+            any(table.open_records([change.written for part in parts for change in part.changes], progress))
+            for table, parts in self._rows.items()
+        )
+
     def back_off(self, losses: int) -> None:
-        """Leave time for the calls of `update` that began before the claim, and for a burst of plain writes."""
+        """Leave time for a burst of plain writes."""
         doublings = min(losses, WAIT_MS.bit_length())
         self.runtime.waiter().wait(min(2**doublings, WAIT_MS))
 
     def release(self) -> None:
         """End the claims, if there are any."""
-        transaction = self._transaction
-        self._transaction = None
+        if self._attempts is not None:
+            self._send(self._rows, is_outdated=False)
+        self._attempts = None
         self._rows = {}
-        self.ticket = None
-        if transaction is not None:
-            try:
-                transaction.abort()
-            except StreamlogError:
-                self.close()
 
-    def close(self) -> None:
-        """Close the producer, which aborts its transaction. A later claim creates another."""
-        producer = self._producer
-        self._producer = None
-        self._transaction = None
-        if producer is not None:
-            with suppress(StreamlogError):
-                producer.close()
+    def _send(self, rows: Rows, *, is_outdated: bool, claims: bool = False) -> bool:
+        """Send each partition's leader a commit that stores nothing. Return whether one has an earlier claim."""
+        must_wait = False
+        for table, parts in rows.items():
+            for part in parts:
+                conditions = self.conditions([part.table_read(table.topic)], claims=claims)
+                conditions.is_outdated = is_outdated
+                commit = Commit([], rows=conditions, partition=(table.topic, part.number), acks=1)
+                try:
+                    component_of(self._cluster, Committer).commit(commit, WAIT_MS)
+                except StreamlogError as error:
+                    must_wait |= bool(error.facts.get("must_wait"))
+        return must_wait

@@ -3,8 +3,6 @@
 None deletes a row in `write`, but from a handler it means that there is no output. A list is several outputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Explain the error of a handler that uses a `sqlite3` connection of another thread."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

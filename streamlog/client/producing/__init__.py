@@ -4,6 +4,7 @@ The corresponding Kafka classes are named in parentheses.
 
     producer                   public API, argument handling and serializers (KafkaProducer)
       outgoing, checks         records in columnar form, and their validation
+      topic_plan               the checks of one topic's records, which `write` shares
       expiry                   the warning about records that retention has already expired
       partitioner              chooses the partition of a record
       topic_buffer             the open batches of one topic; groups records by partition
@@ -13,6 +14,8 @@ The corresponding Kafka classes are named in parentheses.
     producer_batch             a batch and the futures of its records (ProducerBatch, FutureRecordMetadata)
       callbacks, awaiting      delivery callbacks and asyncio support
       failures                 error reporting for records that were not written
+    committer                  sends a `Commit` in the caller's thread, without a producer
+      attempts                 the ticket, the pauses and the deadline of a caller that has had a conflict
 
 The implementations are `backends.local.accumulator` and `backends.kafka.producer`.
 """

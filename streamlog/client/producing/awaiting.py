@@ -14,20 +14,15 @@ Invariants:
 asyncio is imported lazily, only by code that already runs in an event loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
+lazy import asyncio
 
 from streamlog.client.timeouts import DELIVERY_GRACE_MS
 from streamlog.errors import IllegalStateError, StreamlogTimeoutError, UnknownNameError
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
 
 
 class BatchWaiters:
@@ -82,8 +77,6 @@ async def settled(batch: ProducerBatch) -> None:
     """Wait until a batch is written or has failed. Raises StreamlogTimeoutError."""
     if batch.settle():
         return
-    import asyncio
-
     loop = asyncio.get_running_loop()
     arrivals = batch.arrivals
     if arrivals is None or arrivals.loop is not loop or not arrivals.futures:
@@ -113,14 +106,10 @@ class CallersLoop:
     """The event loop in which a producer was created. Its thread must never block or do a broker's work."""
 
     def __init__(self) -> None:
-        import asyncio
-
         self._loop = asyncio.get_running_loop()
 
     def is_running(self) -> bool:
         """Return whether the current thread is running this loop."""
-        import asyncio
-
         try:
             return asyncio.get_running_loop() is self._loop
         except RuntimeError:

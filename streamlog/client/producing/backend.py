@@ -9,33 +9,32 @@ The implementations are `backends.local.accumulator`, for brokers in this proces
 with their partition and size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-if TYPE_CHECKING:
-    from streamlog.client.producing.callbacks import DeliveryCallbacks
-    from streamlog.client.producing.exclusion import Exclusion
-    from streamlog.client.producing.expiry import ExpiredRecords
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.client.producing.producer_batch import SendFuture, SentMany
-    from streamlog.client.producing.topic_buffer import TopicBuffer
-    from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.config import ProducerConfig
-    from streamlog.config.durations import Seconds
-    from streamlog.record import Headers
+lazy from streamlog.client.metrics import ProducerTraffic
+lazy from streamlog.client.producing.callbacks import DeliveryCallbacks
+lazy from streamlog.client.producing.exclusion import Exclusion
+lazy from streamlog.client.producing.expiry import ExpiredRecords
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.client.producing.producer_batch import SendFuture, SentMany
+lazy from streamlog.client.producing.topic_buffer import TopicBuffer
+lazy from streamlog.client.transactions.backend import TransactionBackend
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.record import Headers
 
 
 class ProducerBackend(Protocol):
     """Backend that sends the records of one producer. Must be thread-safe."""
 
-    topics: dict[str, TopicBuffer]
+    topics: "dict[str, TopicBuffer]"
     """Buffers by topic. `Producer.send` looks here for an open batch before it calls `append`."""
-    callbacks: DeliveryCallbacks
-    closing: Exclusion
+    callbacks: "DeliveryCallbacks"
+    closing: "Exclusion"
     """Makes a second `Producer.close` wait for the first, whose records would fail if the cluster closed next."""
-    expired: ExpiredRecords
+    expired: "ExpiredRecords"
+    traffic: "ProducerTraffic"
     timestamp_ms_min: int
     """The earliest timestamp that a record may have."""
     is_closed: bool

@@ -10,20 +10,16 @@ Invariants:
     after `close`. Callbacks of records that were still in flight at `close` run in a new thread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from contextlib import AbstractContextManager
 
 from streamlog.broker.turns.turn import Pending
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture
 from streamlog.runtime import ERROR, Logger, Runtime, Service, Waiter, may_be_interrupt
 
-if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-
-Callback = Callable[[Any], object]  # receives the SendFuture it was added to
+type Callback = Callable[[Any], object]  # receives the SendFuture it was added to
 
 
 class DeliveryCallbacks:

@@ -1,10 +1,7 @@
 """Validate record sizes, headers and the arguments of `send_many` and `send_columns`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
 
@@ -12,11 +9,10 @@ from streamlog._native import speedups
 from streamlog.client.producing.outgoing import Outgoing, of_each
 from streamlog.client.serde import only_bytes, to_bytes
 from streamlog.config.durations import timestamp_ms
+from streamlog.dates import datetime
 from streamlog.errors import ConfigError, RecordTooLargeError, SerializationError
 from streamlog.record import Headers, HeadersLike
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.topic_buffer import TopicBuffer
+lazy from streamlog.client.producing.topic_buffer import TopicBuffer
 
 _FEW_RECORDS: Final = 100
 _SEQUENCES: Final = (tuple, list)

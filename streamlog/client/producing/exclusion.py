@@ -1,16 +1,12 @@
 """Mutual exclusion for a producer's calls that wait for brokers: closing, and beginning or ending a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.runtime import Runtime, ThreadedRuntime, TurnLock, new_reentrant_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.callbacks import DeliveryCallbacks
+lazy from streamlog.client.producing.callbacks import DeliveryCallbacks
 
 
 class Exclusion:

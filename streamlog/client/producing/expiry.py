@@ -1,22 +1,18 @@
 """Records that are older than their topic's retention when they are sent: an error if in seconds, else a warning.
 
-Only a timestamp that the caller supplies can be that old. `TopicBuffer` validates such timestamps anyway, once for
+Only a timestamp that the caller supplies can be that old. `TopicPlan` validates such timestamps anyway, once for
 a record or a column, and compares their age with its `retention_ms` as it does so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
 from streamlog.errors import InvalidTimestampError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.topic_buffer import TopicBuffer
-    from streamlog.config import TopicConfig
+lazy from streamlog.client.producing.topic_plan import TopicPlan
+lazy from streamlog.config import TopicConfig
 
 WARNING_NAME: Final = "expired-on-arrival"
 FOREVER_MS: Final = 2**63
@@ -62,18 +58,18 @@ class ExpiredRecords:
         self._current_config = current_config
         self._unreported: dict[str, int] = {}
 
-    def add(self, buffer: TopicBuffer, oldest: int, count: int, column: list[int] | None = None) -> None:
-        """Count records whose `oldest` timestamp has expired by the buffer's `retention_ms`.
+    def add(self, plan: TopicPlan, oldest: int, count: int, column: list[int] | None = None) -> None:
+        """Count records whose `oldest` timestamp has expired by the plan's `retention_ms`.
 
         Without a `column` of their timestamps, all `count` records have that one.
 
         Raises:
             InvalidTimestampError: One of them is in seconds.
         """
-        topic = buffer.image.name
-        now_ms = buffer.wall_ns() // 1_000_000
+        topic = plan.image.name
+        now_ms = plan.wall_ns() // 1_000_000
         if oldest < _in_seconds(now_ms).stop:
-            self._reject_seconds(buffer, column or [oldest], now_ms)
+            self._reject_seconds(plan, column or [oldest], now_ms)
         if not count:
             return
         is_first = topic not in self._unreported
@@ -81,8 +77,8 @@ class ExpiredRecords:
             self._unreported[topic] += count
             return
         if is_first:
-            self._refresh(buffer)
-        limit_ms = now_ms - buffer.retention_ms
+            self._refresh(plan)
+        limit_ms = now_ms - plan.retention_ms
         if oldest >= limit_ms:
             return
         if column is not None and max(column) >= limit_ms:
@@ -91,32 +87,32 @@ class ExpiredRecords:
             self._unreported[topic] += count
             return
         self._unreported.setdefault(topic, 0)
-        message = describe_expired(count, oldest, buffer.retention_ms, now_ms)
+        message = describe_expired(count, oldest, plan.retention_ms, now_ms)
         pitfalls.warn(WARNING_NAME, f"topic {topic!r}", message, count=count)
 
-    def _reject_seconds(self, buffer: TopicBuffer, timestamps: list[int], now_ms: int) -> None:
+    def _reject_seconds(self, plan: TopicPlan, timestamps: list[int], now_ms: int) -> None:
         timestamp = min(filter(_in_seconds(now_ms).__contains__, timestamps), default=None)
         if timestamp is None:
             return
-        self._refresh(buffer)
-        if now_ms - timestamp > buffer.retention_ms:
+        self._refresh(plan)
+        if now_ms - timestamp > plan.retention_ms:
             raise InvalidTimestampError(
-                f"topic {buffer.image.name!r}: timestamp {timestamp} is in seconds, so the retention would delete the "
+                f"topic {plan.image.name!r}: timestamp {timestamp} is in seconds, so the retention would delete the "
                 "record immediately; multiply it by 1000 to get milliseconds",
-                topic=buffer.image.name,
+                topic=plan.image.name,
                 timestamp=timestamp,
             )
 
-    def _refresh(self, buffer: TopicBuffer) -> None:
-        """Update a buffer's retention, which a new cluster default or another Kafka client may have changed."""
+    def _refresh(self, plan: TopicPlan) -> None:
+        """Update a plan's retention, which a new cluster default or another Kafka client may have changed."""
         check_may_block()
-        topic = buffer.image.name
+        topic = plan.image.name
         try:
             config = self._current_config(topic)
         except StreamlogError:
             config = None  # a warning must not fail the send
-        retention_ms = buffer.retention_ms if config is None else retention_ms_of(config)
-        buffer.retention_ms = FOREVER_MS if self.is_expected(topic, retention_ms) else retention_ms
+        retention_ms = plan.retention_ms if config is None else retention_ms_of(config)
+        plan.retention_ms = FOREVER_MS if self.is_expected(topic, retention_ms) else retention_ms
 
     def report(self) -> None:
         """Add the records that followed each topic's first to the warning's total."""

@@ -6,10 +6,8 @@
 Source: KIP-467 (identifying the invalid records of a rejected batch).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.errors import (
     BufferExhaustedError,
@@ -22,11 +20,9 @@ from streamlog.errors import (
 )
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.config import ProducerConfig
-    from streamlog.record import Record
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.record import Record
 
 FAILED_BATCHES_PRUNE_THRESHOLD: Final = 64
 

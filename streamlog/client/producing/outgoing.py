@@ -1,7 +1,5 @@
 """Outgoing records in columnar form, so that computing sizes and slicing take one call per column."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, repeat

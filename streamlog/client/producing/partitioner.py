@@ -32,21 +32,17 @@ Not implemented: adaptive partitioning by queue length (KIP-794), because an in-
 per-broker queue to measure.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from operator import index
-from typing import TYPE_CHECKING, cast
+from typing import cast
 from zlib import crc32
 
 from streamlog.errors import ConfigError
+lazy from streamlog.runtime import RandomSource
 
-if TYPE_CHECKING:
-    from streamlog.runtime import RandomSource
-
-PartitionFunction = Callable[[str, "bytes | None", "bytes | None", int], int]
+type PartitionFunction = Callable[[str, "bytes | None", "bytes | None", int], int]
 """A custom partitioner: `(topic, key, value, partition_count) -> partition`, given serialized data."""
 
 MURMUR2_SEED = 0x9747B28C

@@ -11,51 +11,44 @@ reports it; if the future is never read, `flush` or leaving the `with` block rai
 Source: Kafka KafkaProducer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, overload
-from zlib import crc32
+from typing import Any, Final, Generic, NoReturn, Self, overload
 
 from streamlog._native import speedups
-from streamlog.client.handles import Handle, K, V, name_of
+from streamlog.client.handles import Handle, name_of
+from streamlog.client.metrics import REJECTIONS
 from streamlog.client.producing.checks import (
     check_headers,
-    check_size,
     checked_columns,
     checked_outgoing,
     split_items,
 )
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import Gate
-from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing, headers_bytes
+from streamlog.client.producing.outgoing import Outgoing
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer
 from streamlog.client.producing.watched_topics import send_outgoing, send_record, watchers
-from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
 from streamlog.client.serde import to_bytes
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
+from streamlog.dates import datetime
 from streamlog.errors import IllegalStateError, StreamlogError
-from streamlog.record import Headers, HeadersLike, K_contra, Record, RecordLike, V_contra
+from streamlog.record import HeadersLike, K_contra, RecordLike, V_contra
 from streamlog.runtime.clock import SystemClock
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.hooks.forks import is_current
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from typing import Self
-
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.lifeline import Lifeline
-    from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.client.producing.tombstones import TombstoneCheck
-    from streamlog.client.record_serdes import RecordSerializer
-    from streamlog.client.topic_metadata import TopicInfo
-    from streamlog.client.transactions.transaction import Transaction
-    from streamlog.config.durations import Seconds
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.lifeline import Lifeline
+lazy from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.client.producing.tombstones import TombstoneCheck
+lazy from streamlog.client.record_serdes import RecordSerializer
+lazy from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
+lazy from streamlog.client.topic_metadata import TopicInfo
+lazy from streamlog.client.transactions.transaction import Transaction
+lazy from streamlog.config.durations import Seconds
 
 
 class Producer(SuggestsNames, Generic[K_contra, V_contra]):
@@ -115,7 +108,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
     # -- sending ---------------------------------------------------------------------------------------------
 
     @overload
-    def send(
+    def send[K, V](
         self,
         topic: TopicInfo[K, V],
         value: V | None = None,
@@ -212,26 +205,14 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
             data = to_bytes(data, "value_serializer")
         if type(key_data) is not bytes and key_data is not None:
             key_data = to_bytes(key_data, "key_serializer")
-        size = RECORD_OVERHEAD_BYTES if data is None else len(data) + RECORD_OVERHEAD_BYTES
-        if key_data is not None:
-            size += len(key_data)
-            if data is None:
-                self._tombstones.check(buffer, key_data, partition)
-        if partition is not None:
-            partition = buffer.checked_partition(partition)
-        elif buffer.hashes and key_data is not None:
-            partition = crc32(key_data) % buffer.count  # inlined: two Python calls cost more than the hash
-        else:
-            partition = buffer.place(key_data, data)
-        checked: Headers = ()
-        if headers is not None:
-            checked = check_headers(headers)
-            size += headers_bytes(checked)
-        if timestamp is None:
-            wall_ns = buffer.wall_ns  # calling a local is twice as fast as using method syntax
-            timestamp = wall_ns() // 1_000_000
-        else:
-            timestamp = buffer.checked_timestamp(timestamp)
+        checked = () if headers is None else check_headers(headers)
+        try:
+            partition, timestamp, size = buffer.checked(
+                key_data, data, checked, partition, timestamp, self._tombstones
+            )
+        except REJECTIONS:
+            self._backend.traffic.rejected(topic, 1)
+            raise
         if size <= buffer.gate.record_bytes_max and not (watchers and watchers.get(topic)):
             batch = buffer.batches[partition]
             if batch is not None and (total := batch.size_bytes + size) < batch.size_limit:
@@ -252,7 +233,7 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         return self._backend
 
     @overload
-    def send_many(
+    def send_many[K, V](
         self, topic: TopicInfo[K, V], items: Iterable[tuple[K | None, V | None] | RecordLike[K, V]]
     ) -> SentMany: ...
     @overload
@@ -339,7 +320,11 @@ class Producer(SuggestsNames, Generic[K_contra, V_contra]):
         backend = self._sender()
         name = name_of(topic)
         buffer = backend.buffer_of(name)
-        records = checked_outgoing(buffer, values, keys, timestamps, headers)
+        try:
+            records = checked_outgoing(buffer, values, keys, timestamps, headers)
+        except REJECTIONS:
+            backend.traffic.rejected(name, len(values))
+            raise
         self._tombstones.check_all(buffer, records, partition)
         if name is not topic:
             self._serializer.check_bytes(topic, records)
@@ -529,30 +514,6 @@ def is_internal(producer: object) -> bool:
 def known_topics(producer: Producer) -> list[str]:
     """Return the topics to which an application's producer can send without its backend."""
     return [] if producer._is_internal else list(producer._topics)
-
-
-def place_alone(
-    producer: Producer, record: Record, partition: int | None, timestamp: int | datetime | None
-) -> tuple[TopicBuffer, int, int]:
-    """Validate and partition a serialized record as `send` does, but without adding it to a batch.
-
-    The caller sends the record itself. Return the topic's buffer, the partition number and the timestamp.
-    """
-    topic = record.topic
-    key = record.key
-    value = record.value
-    backend = producer._backend
-    buffer = producer._topics.get(topic)
-    if buffer is None or buffer.image is not buffer.images.get(topic):
-        buffer = backend.buffer_of(topic)
-    if key is not None and value is None:
-        producer._tombstones.check(buffer, key, partition)
-    number = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
-    timestamp_ms = buffer.wall_ns() // 1_000_000 if timestamp is None else buffer.checked_timestamp(timestamp)
-    size_bytes = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"") + headers_bytes(record.headers)
-    check_size(size_bytes, backend.config.max_request_size, topic)
-    buffer.partitioner.on_batch_closed(number)
-    return buffer, number, timestamp_ms
 
 
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:

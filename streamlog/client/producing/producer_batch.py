@@ -17,8 +17,6 @@ Invariants:
  4. A failed batch tracks which records' failures have been reported. `flush` reports the others.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import accumulate, repeat
@@ -29,7 +27,6 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.broker.requests import api
 from streamlog.broker.turns.turn import Pending
-from streamlog.client.producing.awaiting import all_settled, reject_asyncio_wait, reject_futures_wait, settled
 from streamlog.client.producing.failures import error_for_record
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.errors.kept_errors import drop_frames
@@ -44,12 +41,16 @@ from streamlog.format.batch_header import (
 )
 from streamlog.format.compression import Codec
 from streamlog.record import Headers, Record, RecordMetadata
-
-if TYPE_CHECKING:
-    from streamlog.broker.requests.producer_identity import ProducerIdentity
-    from streamlog.client.producing.awaiting import BatchWaiters
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.config.durations import Seconds
+lazy from streamlog.broker.requests.producer_identity import ProducerIdentity
+lazy from streamlog.client.producing.awaiting import (
+    BatchWaiters,
+    all_settled,
+    reject_asyncio_wait,
+    reject_futures_wait,
+    settled,
+)
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.config.durations import Seconds
 
 NO_OFFSET = -1
 
@@ -87,7 +88,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
     callbacks: list[tuple[SendFuture | None, Callable[[Any], object]]] | None = None
     reported_failures: set[int] | None = None
     settled: bool = False
-    arrivals: BatchWaiters | None = None
+    arrivals: "BatchWaiters | None" = None
     """The asyncio tasks that await this batch."""
 
     def __repr__(self) -> str:

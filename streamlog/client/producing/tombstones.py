@@ -5,22 +5,18 @@ a topic. When a producer first places a tombstone in a compacted topic, it there
 remote topic is read only if a sample shows a key that the producer would place elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.handles import declared_tables
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.errors import IllegalStateError, StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.client.admin import Admin
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.client.producing.topic_buffer import TopicBuffer
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.admin import Admin
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.client.producing.topic_plan import TopicPlan
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 SMALL_OFFSETS_MAX: Final = 50_000
 SAMPLE_PARTITIONS: Final = 8
@@ -92,11 +88,11 @@ class TombstoneCheck:
         self._strays: dict[tuple[str, int], _StrayValues | None] = {}
         """By topic ID and number of partitions. None means that a topic has no such values."""
 
-    def check(self, buffer: TopicBuffer, key: bytes, partition: int | None = None) -> None:
+    def check(self, plan: TopicPlan, key: bytes, partition: int | None = None) -> None:
         """Take a tombstone that is being sent. Raise IllegalStateError if it has no partition, but needs one."""
-        if not buffer.topic_config.compacts:
+        if not plan.topic_config.compacts:
             return
-        version = buffer.image.topic_id, buffer.count
+        version = plan.image.topic_id, plan.count
         if partition is not None:
             if (strays := self._strays.get(version)) is not None:
                 strays.discard(key, partition)
@@ -104,25 +100,24 @@ class TombstoneCheck:
         if version not in self._strays:
             self._strays[version] = None
             with suppress(StreamlogError):  # the user may only be allowed to write
-                self._strays[version] = self._find(buffer.image.name, buffer.count)
+                self._strays[version] = self._find(plan.image.name, plan.count)
         if (strays := self._strays[version]) is not None and key in strays.partitions:
             strays.catch_up()
             if numbers := strays.partitions.get(key):
                 raise IllegalStateError(
                     f"a tombstone for the key {key!r:.80} would not delete its value in partition {min(numbers)} of "
-                    f"{buffer.image.name!r}, which another partitioner or partition count has placed there; first "
+                    f"{plan.image.name!r}, which another partitioner or partition count has placed there; first "
                     f"send one with partition={min(numbers)}, or send it to every partition",
-                    topic=buffer.image.name,
+                    topic=plan.image.name,
                     partition=min(numbers),
-                    is_mistake=True,
                 )
 
-    def check_all(self, buffer: TopicBuffer, records: Outgoing, partition: int | None) -> None:
+    def check_all(self, plan: TopicPlan, records: Outgoing, partition: int | None) -> None:
         """Apply `check` to the tombstones among many records."""
-        if buffer.topic_config.compacts and None in records.values:
+        if plan.topic_config.compacts and None in records.values:
             for key, value in zip(records.keys or (), records.values, strict=False):
                 if key is not None and value is None:
-                    self.check(buffer, key, partition)
+                    self.check(plan, key, partition)
 
     def _find(self, topic: str, count: int) -> _StrayValues | None:
         hash_of = self._hash

@@ -6,38 +6,27 @@ The code works on whole columns, so Python's call overhead is paid once per `sen
 record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from streamlog._native import speedups
-from streamlog.client.producing.expiry import ExpiredRecords, retention_ms_of
+from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.outgoing import Outgoing
-from streamlog.client.producing.partitioner import Crc32Partitioner, create_partitioner
+from streamlog.client.producing.partitioner import Crc32Partitioner
+from streamlog.client.producing.topic_plan import TopicPlan
 from streamlog.config import ProducerConfig, TopicConfig
-from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.cluster.cluster_image import TopicImage
-from streamlog.core.replica.timestamps import timestamp_rejection_reason
-from streamlog.errors import ConfigError, InvalidTimestampError, UnknownTopicOrPartitionError
 from streamlog.runtime import RandomSource
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.gate import Gate
-    from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.client.producing.gate import Gate
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
 
 
-class TopicBuffer:
-    """A topic's partitioner and open batches (one per partition). Replaced when its metadata changes.
+class TopicBuffer(TopicPlan):
+    """A producer's plan of a topic, with its open batches (one per partition).
 
     Everything that `send` needs is stored here, in `__slots__`.
     """
 
-    __slots__ = (
-        "image", "images", "count", "batches", "partitioner", "place", "hashes", "batch_bytes", "large_bytes",
-        "message_bytes_max", "gate", "wall_ns", "serializes", "topic_config", "age_ms_min", "age_ms_max",
-        "retention_ms", "expired",
-    )  # fmt: skip
+    __slots__ = ("images", "batches", "batch_bytes", "large_bytes", "gate", "serializes")
 
     def __init__(
         self,
@@ -54,80 +43,17 @@ class TopicBuffer:
 
         Batch sizes are estimates, so batches are kept well below the topic's `max.message.bytes`.
         """
-        self.image = image
+        super().__init__(image, config, topic_config, rng, wall_ns, expired)
         self.images = images
         self.gate = gate
-        self.wall_ns = wall_ns
         self.serializes = config.key_serializer is not None or config.value_serializer is not None
-        self.message_bytes_max = message_bytes_max = topic_config.max_message_bytes
-        self.topic_config = topic_config
-        self.age_ms_min = -topic_config.message_timestamp_after_max_ms
-        self.age_ms_max = topic_config.message_timestamp_before_max_ms
-        self.retention_ms = retention_ms_of(topic_config)
-        self.expired = expired
-        self.batch_bytes = min(config.batch_size, message_bytes_max // 2)
+        self.batch_bytes = min(config.batch_size, self.message_bytes_max // 2)
         # A larger record could push an open batch over the topic's limit, so it starts a new batch.
-        self.large_bytes = message_bytes_max // 6
-        self.count = len(image.partitions)
+        self.large_bytes = self.message_bytes_max // 6
         self.batches: list[ProducerBatch | None] = [None] * self.count
-        spec = "sticky" if config.partitioner_ignore_keys else config.partitioner
-        leaderless = [number for number, partition in enumerate(image.partitions) if partition.leader < 0]
-        self.partitioner = create_partitioner(spec, image.name, rng, leaderless)
-        partition_of = self.partitioner.one
-        count = self.count
-        self.hashes = isinstance(self.partitioner, Crc32Partitioner)
-        self.place: Callable[[bytes | None, bytes | None], int] = lambda key, value: partition_of(
-            key, count, value
-        )
-        if count == 1 and isinstance(spec, str):
-            self.place = lambda key, value: 0
 
     def open_batches(self) -> list[ProducerBatch]:
         return [batch for batch in self.batches if batch is not None]
-
-    def checked_timestamp(self, timestamp: object, count: int = 1, column: list[int] | None = None) -> int:
-        """Return a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch.
-
-        Also warn if retention has already expired it. It is the timestamp of `count` records or, if their
-        `column` is given, the oldest one.
-        """
-        if isinstance(timestamp, bool) or not isinstance(timestamp, int) or not 0 <= timestamp < 2**63:
-            if (ms := timestamp_ms(timestamp)) is not timestamp:
-                return self.checked_timestamp(ms, count, column)
-            raise InvalidTimestampError(
-                f"invalid timestamp={timestamp!r}: expected milliseconds since the epoch, as an integer "
-                f"from 0 to 2**63-1, {AWARE_DATETIME}, or None for the current time",
-                timestamp=timestamp,
-            )
-        config = self.topic_config
-        if config.message_timestamp_type == "CreateTime":
-            age_ms = self.wall_ns() // 1_000_000 - timestamp
-            if not self.age_ms_min <= age_ms <= self.age_ms_max:
-                problem = timestamp_rejection_reason(timestamp, timestamp + age_ms, config)
-                raise InvalidTimestampError(
-                    f"topic {self.image.name!r}: {problem}", topic=self.image.name, timestamp=timestamp
-                )
-            if age_ms > self.retention_ms and self.expired is not None:
-                self.expired.add(self, timestamp, count, column)
-        return timestamp
-
-    def checked_partition(self, partition: object) -> int:
-        """Validate an explicit partition. Raises UnknownTopicOrPartitionError or ConfigError."""
-        if type(partition) is not int:
-            raise ConfigError(
-                f"invalid partition={partition!r:.80}: expected an integer from 0 to {self.count - 1}, or "
-                "None to let the partitioner choose",
-                option="partition",
-                value=partition,
-                allowed=f"0 to {self.count - 1}, or None",
-            )
-        if 0 <= partition < self.count:
-            return partition
-        raise UnknownTopicOrPartitionError(
-            f"topic {self.image.name!r} has no partition {partition!r}; expected 0 to {self.count - 1}, or None",
-            topic=self.image.name,
-            partition=partition,
-        )
 
 
 def by_partition(

@@ -3,21 +3,18 @@
 A topic has watchers only while such a worker runs. `Producer.send` then leaves its fast path for that topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.client.producing.outgoing import Outgoing
-    from streamlog.client.producing.producer_batch import SendFuture, SentMany
-    from streamlog.client.producing.topic_buffer import TopicBuffer
-    from streamlog.record import Headers, RecordMetadata
+lazy from streamlog.client.metrics import REJECTIONS
+lazy from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.client.producing.outgoing import Outgoing
+lazy from streamlog.client.producing.producer_batch import SendFuture, SentMany
+lazy from streamlog.client.producing.topic_buffer import TopicBuffer
+lazy from streamlog.record import Headers, RecordMetadata
 
 
 class Write(Struct):
@@ -27,7 +24,7 @@ class Write(Struct):
     topic_id: str
     keys: Sequence[bytes | None]
     values: Sequence[bytes | None]
-    results: Sequence[SendFuture | RecordMetadata]
+    results: "Sequence[SendFuture | RecordMetadata]"
     is_plain: bool
     """False for a transaction's records and for an `update`."""
 
@@ -54,8 +51,12 @@ def send_record(
     size_bytes: int,
 ) -> SendFuture:
     """Pass a record to a producer's backend, and report it."""
-    future = backend.append(buffer, partition, key, value, headers, timestamp, size_bytes)
     topic = buffer.image
+    try:
+        future = backend.append(buffer, partition, key, value, headers, timestamp, size_bytes)
+    except REJECTIONS:
+        backend.traffic.rejected(topic.name, 1)
+        raise
     if watchers.get(topic.name):
         report(Write(topic.name, topic.topic_id, [key], [value], [future], backend.transactions is None))
     return future
@@ -63,7 +64,11 @@ def send_record(
 
 def send_outgoing(backend: ProducerBackend, topic: str, records: Outgoing, partition: int | None) -> SentMany:
     """Pass many records to a producer's backend, and report them."""
-    sent = backend.append_columns(topic, records, partition)
+    try:
+        sent = backend.append_columns(topic, records, partition)
+    except REJECTIONS:
+        backend.traffic.rejected(topic, len(records.values))
+        raise
     if watchers.get(topic) and records.keys is not None:
         topic_id = backend.buffer_of(topic).image.topic_id
         # The lists are copied, because they may be the caller's.

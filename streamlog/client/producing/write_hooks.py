@@ -1,14 +1,11 @@
 """The hooks through which tests observe a process's writes, and benchmarks reject some. Other programs set none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import Directory
-    from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.backend import Directory
+lazy from streamlog.client.producing.producer import Producer
 
 
 class WriteObserver(Protocol):

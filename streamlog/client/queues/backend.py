@@ -1,21 +1,16 @@
 """The interfaces between share groups and a cluster, which `streamlog.backends` implements."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+lazy from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
 from streamlog.core.share.share_state import Span as Span
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
-
-    from streamlog.client.queues.job import Job, QueueStatus
-    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-    from streamlog.core.share.share_events import Loss
-    from streamlog.errors import StreamlogError
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.queues.job import Job, QueueStatus
+lazy from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+lazy from streamlog.core.share.share_events import Loss
+lazy from streamlog.errors import StreamlogError
+lazy from streamlog.record import Record, TopicPartition
 
 type Outcome = tuple[Job, int, int]
 """A job, one of the outcomes of `core.share.share_events`, and the delay of a release or return in milliseconds."""
@@ -26,25 +21,30 @@ type Place = tuple[str, int, int]
 class Delivery(msgspec.Struct):
     """The result of an exchange with the group. Keys and values are as stored."""
 
-    jobs: list[Job] = []
-    dead: list[tuple[Job, str]] = []
+    jobs: "list[Job]" = []
+    dead: "list[tuple[Job, str]]" = []
     """Jobs with the cause of their death. The member must write their letters, and then accept them."""
-    rejected: list[TopicPartition] = []
+    rejected: "list[TopicPartition]" = []
     """The partitions whose acknowledgements came too late."""
     missed: int = 0
     compacted: int = 0
     """The number of jobs that were delivered before, and are no longer in their log."""
-    losses: list[Loss] = []
-    error: StreamlogError | None = None
+    losses: "list[Loss]" = []
+    error: "StreamlogError | None" = None
     """Why other jobs could not be read."""
     uncounted_retries: dict[Place, int] = {}
     """The number of retries that have used no attempt, for each of `jobs` that has had any."""
+
+    @property
+    def needs_handling(self) -> bool:
+        """Whether the consumer has something to handle or to raise."""
+        return bool(self.jobs or self.dead or self.rejected or self.losses or self.error)
 
 
 class EnqueuedJob(msgspec.Struct, frozen=True):
     """An unfinished job in a listing: its stored record, the span that has its history, and its holder."""
 
-    record: Record
+    record: "Record"
     span: Span
     pid: int | None = None
     client: str | None = None
@@ -75,10 +75,13 @@ class ShareMembership(Protocol):
     def at_end(self) -> bool:
         """Whether `stop_at_end` is set, and the group has finished all records that existed at the first fetch."""
 
-    def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
+    def exchange(
+        self, outcomes: list[Outcome], records_max: int, *, renews: bool = False, timeout_ms: int = 0
+    ) -> Delivery:
         """Store outcomes, and acquire up to `records_max` jobs that are available now.
 
-        With `renews`, also renew the locks of all other jobs that the member holds.
+        With `renews`, also renew the locks of all other jobs that the member holds. `timeout_ms` is the time for
+        which the caller is about to `wait` if it gets no jobs. The member may spend some of it here, until `wake`.
         """
 
     def accept_released(self, job: Job) -> bool:

@@ -1,20 +1,19 @@
 """The failed jobs of a queue: its dead letters that have been neither resent nor discarded.
 
-`streamlog.connectors` keeps that state. It builds on this package, so it is imported by name.
+`streamlog.connectors` keeps that state.
 """
 
-from __future__ import annotations
-
 import re
-from importlib import import_module
-from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple
+from itertools import count, takewhile
+from typing import Any, Final, NamedTuple, cast
+lazy from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from streamlog import pitfalls
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster_core import backend_of, component_of, is_remote
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.client.groups.error_policy import reject_argument
+from streamlog.client.groups.resent_copies import MARKS_PREFIX
 from streamlog.client.queues.moved_topics import moved_topics
 from streamlog.client.queues.names import Position, letter_id, place_in, position_in
 from streamlog.client.scheduling.index import find_topic
@@ -27,16 +26,16 @@ from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.share.share_state import job_name
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import plural
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.connectors.running import resend_progress, resending
+lazy from streamlog.record import Record, TopicPartition
 
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping
-
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import Record
+LETTERS_PER_READ: Final = 1_000
 
 
-def _resending() -> Any:
-    return import_module("streamlog.connectors.running.resending")
+def resending_group(topic: str) -> str:
+    """Return the consumer group whose offsets note the resent letters of a topic."""
+    return resend_progress.offsets_group(topic)
 
 
 def default_topic(cluster: ClusterClients, group_id: str, inputs: Collection[str]) -> str:
@@ -77,13 +76,13 @@ def failed_jobs(
 ) -> Iterator[Record]:
     """Iterate over a group's pending letters in a topic, which other groups may also use. None is any group."""
     if find_topic(cluster, topic) is not None:
-        for letter in _resending().pending_letters_from(cluster, topic, starts or {}):
-            if (
-                is_letter(letter)
-                if group_id is None
-                else (PREFIX + "group", group_id.encode()) in letter.headers
-            ):
+        for letter in resending.pending_letters_from(cast(Any, cluster), topic, starts or {}):
+            if is_letter(letter) if group_id is None else _is_of(group_id, letter):
                 yield letter
+
+
+def _is_of(group_id: str, letter: Record) -> bool:
+    return (PREFIX + "group", group_id.encode()) in letter.headers
 
 
 def _facts_of(letter: Record) -> dict[str, str]:
@@ -156,7 +155,7 @@ def failed_names(cluster: ClusterClients, group_id: str | None, topic: str) -> d
         known = _Known()
     names = {}
     if known.names:
-        is_resent = _resending().resent_filter(cluster, topic)
+        is_resent = resending.resent_filter(cast(Any, cluster), topic)
         names = {
             (number, offset): name
             for (number, offset), name in known.names.items()
@@ -167,6 +166,30 @@ def failed_names(cluster: ClusterClients, group_id: str | None, topic: str) -> d
             names[letter.partition, letter.offset] = _name_of(letter, _facts_of(letter))
     groups[group_id, topic] = _Known(version, ends, names)
     return names
+
+
+def handled_ends(cluster: ClusterClients, group_id: str, topic: str) -> dict[TopicPartition, int]:
+    """Return the offset before which a partition has only a group's retried and purged jobs, if it has any."""
+    if MARKS_PREFIX + topic not in cluster.topics:
+        return {}
+    is_resent = resending.resent_filter(cast(Any, cluster), topic)
+    ends = {}
+    for partition in cluster.topic(topic):
+        tp, offset = partition.topic_partition, partition.log_start_offset
+        while letters := partition.read(offset, 1 if tp not in ends else LETTERS_PER_READ):
+            handled = list(
+                takewhile(lambda own: _is_of(group_id, own) and is_resent(own.partition, own.offset), letters)
+            )
+            if handled:
+                offset = ends[tp] = handled[-1].offset + 1
+            if len(handled) < len(letters):
+                break
+    return ends
+
+
+def forget_deleted(cluster: ClusterClients, topic: str) -> None:
+    """Remove the notes about a topic's deleted letters."""
+    resend_progress.remove_unneeded_marks(cast(Any, cluster), topic)
 
 
 def count_failed(cluster: ClusterClients, group_id: str) -> int | None:
@@ -194,11 +217,10 @@ def _has_leaders(cluster: ClusterClients, topic: str) -> bool:
     backend = backend_of(cluster)
     if not (backend.is_replicated or is_remote(cluster)) or find_topic(cluster, topic) is None:
         return True
-    resending = _resending()
-    images = filter(None, (find_topic(cluster, name) for name in (topic, resending.marks_topic(topic))))
+    images = filter(None, (find_topic(cluster, name) for name in (topic, MARKS_PREFIX + topic)))
     needed = [partition for image in images for partition in image.partitions]
     if (offsets := backend.topics.get(CONSUMER_OFFSETS_TOPIC)) is not None:
-        number = coordinator_partition(resending.offsets_group(topic), len(offsets.partitions))
+        number = coordinator_partition(resending_group(topic), len(offsets.partitions))
         needed.append(offsets.partitions[number])
     return all(partition.leader >= 0 for partition in needed)
 
@@ -261,7 +283,7 @@ def retry_failed(
     if not positions:
         return 0, 0
     moved = moved_topics(cluster, topic) - {(group_id, name) for name in topics}
-    resent = _resending().retry_jobs(cluster, topic, positions, moved)
+    resent = resending.retry_jobs(cast(Any, cluster), topic, positions, moved)
     return sum(resent.topics.values()), resent.skipped
 
 
@@ -273,5 +295,5 @@ def discard_failed(
     if positions is None:
         positions = failed_names(cluster, group_id, topic)
     if positions:
-        _resending().discard(cluster, topic, positions)
+        resending.discard(cast(Any, cluster), topic, positions)
     return len(positions)

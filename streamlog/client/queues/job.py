@@ -1,14 +1,14 @@
 """The values of a share group's public API."""
 
-from __future__ import annotations
-
-from datetime import datetime, timedelta
+import sys
+from datetime import timedelta
 from typing import Generic, cast
 
 import msgspec
 
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.scheduling.stored import DUE_HEADER, ID_HEADER
+from streamlog.dates import datetime
 from streamlog.record import Headers, K_co, Record, V_co
 
 ATTEMPTS = "__streamlog.attempts"
@@ -47,6 +47,18 @@ def with_occurrence(job: Job) -> Job:
     except ValueError:  # another producer has written them
         return job
     return msgspec.structs.replace(job, headers=job.headers[2:], schedule_id=schedule_id, due=time)
+
+
+def register_with_fastapi() -> None:
+    """Let FastAPI encode a queue's status and listed jobs, if the application has imported it."""
+    if (encoders := sys.modules.get("fastapi.encoders")) is None or QueueStatus in encoders.ENCODERS_BY_TYPE:
+        return
+    # The stored bytes of a job that cannot be decoded need not be text.
+    parts = {msgspec.Struct: msgspec.to_builtins, bytes: lambda data: data.decode(errors="backslashreplace")}
+    for cls in (ScheduledJob, QueuedJob, FailedJob, QueueStatus):
+        encoders.ENCODERS_BY_TYPE[cls] = lambda item: encoders.jsonable_encoder(
+            msgspec.structs.asdict(item), custom_encoder=parts
+        )
 
 
 class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):

@@ -1,16 +1,12 @@
 """The counts, the durations and the DEBUG messages of the jobs that this process runs."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.queues.engine import describe_job
 from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE
 from streamlog.runtime import DEBUG, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.groups.worker import Run
-    from streamlog.client.queues.job import Job
+lazy from streamlog.client.groups.worker import Run
+lazy from streamlog.client.queues.job import Job
 
 LOGGER: Final = "streamlog.consumer"
 MBEAN: Final = "kafka.consumer:type=Jobs,name=TimeMs"

@@ -1,10 +1,9 @@
 """The lists of a queue's jobs, for programs, the commands and the console."""
 
-from __future__ import annotations
-
-from datetime import datetime, timedelta
+from datetime import timedelta
 from itertools import dropwhile, takewhile
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
+lazy from collections.abc import Iterator
 
 from streamlog.client.cluster_core import runtime_of
 from streamlog.client.queues.failed_jobs import described_failure, failed_jobs
@@ -13,6 +12,7 @@ from streamlog.client.queues.job import (
     Job,
     QueuedJob,
     ScheduledJob,
+    register_with_fastapi,
     with_occurrence,
     without_copy_headers,
 )
@@ -25,16 +25,13 @@ from streamlog.client.services.letters import own_headers
 from streamlog.client.services.queue_names import queue_names
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.core.share.share_state import job_name
+from streamlog.dates import datetime
 from streamlog.errors import DeserializationError
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from streamlog.client.queues.backend import EnqueuedJob
-    from streamlog.client.scheduling.index import Entry
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.config.share_config import ShareConsumerConfig
+lazy from streamlog.client.queues.backend import EnqueuedJob
+lazy from streamlog.client.scheduling.index import Entry
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.config.share_config import ShareConsumerConfig
 
 type JobState = Literal["running", "waiting", "delayed"]
 STATES: Final[tuple[JobState, ...]] = ("running", "waiting", "delayed")
@@ -45,6 +42,7 @@ class JobDecoder:
     """Decodes jobs for a listing, which must include those that the program can no longer read."""
 
     def __init__(self, cluster: ClusterClients, config: ShareConsumerConfig) -> None:
+        register_with_fastapi()
         self._deserializers = {
             side: record_deserializer(bound_deserializer(getattr(config, option), option, cluster), option)
             for side, option in (("key", "key_deserializer"), ("value", "value_deserializer"))

@@ -4,23 +4,17 @@ The user chooses whether the new queue runs the finished jobs. The failed jobs s
 be enqueued again: their copies would be for that queue only.
 """
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
-from typing import TYPE_CHECKING
+lazy from collections.abc import Iterator
 
 from streamlog import pitfalls
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.queue_topics import omitted_topics
 from streamlog.errors import AuthorizationError, ConfigError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from streamlog.client.queues.backend import QueueProgress
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.queues.backend import QueueProgress
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 type MovedTopics = set[tuple[str, str]]
 """Pairs of a queue and a topic that it no longer reads."""

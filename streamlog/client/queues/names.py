@@ -4,13 +4,9 @@ emails-0@17    a job's name: the topic, partition and offset of the record that 
 0@3            the ID of a failed job's dead letter: its partition and offset
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from streamlog.client.queues.backend import Place
+lazy from streamlog.client.queues.backend import Place
 
 type Position = tuple[int, int]
 """The partition and offset of a dead letter."""

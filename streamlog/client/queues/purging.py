@@ -4,9 +4,8 @@ Chosen jobs are all looked up before any is discarded. Workers continue meanwhil
 finished since they were listed are skipped.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from collections.abc import Collection, Iterable
 
 from streamlog.client.cluster_core import is_remote, runtime_of
 from streamlog.client.groups.error_policy import reject_argument
@@ -16,12 +15,8 @@ from streamlog.client.queues.names import Position, place_in
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.client.scheduling.stored import id_of, wall_us
 from streamlog.client.services.cluster_clients import admin_of
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
-
-    from streamlog.client.queues.backend import Place
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.queues.backend import Place
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 _UNCHANGED: Final = "; nothing was discarded"
 

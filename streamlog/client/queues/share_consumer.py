@@ -1,9 +1,8 @@
 """The `ShareConsumer` class, which polls and acknowledges single jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, Generic
+from datetime import timedelta
+from typing import Final, Generic, Self
 
 from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.groups.error_policy import delay_ms_of, reject_argument
@@ -16,15 +15,10 @@ from streamlog.errors.wording import plural
 from streamlog.record import K_co, V_co
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks.pollers import caller_id
+lazy from streamlog.client.queues.backend import Place
+lazy from streamlog.config.durations import Seconds
 
-if TYPE_CHECKING:
-    from datetime import timedelta
-    from typing import Self
-
-    from streamlog.client.queues.backend import Place
-    from streamlog.config.durations import Seconds
-
-HeldJobs = dict[tuple[str, int, int], tuple[Job, Job]]
+type HeldJobs = dict[tuple[str, int, int], tuple[Job, Job]]
 """By topic, partition and offset, each job as the application got it and as it is stored."""
 OUTCOMES: Final = {"accept": ACCEPT, "release": RELEASE, "reject": REJECT, "renew": RENEW}
 WAIT_MS: Final = 1_000
@@ -84,8 +78,8 @@ class ShareConsumer(Generic[K_co, V_co]):
     def poll(self, timeout: Seconds = 1.0, max_records: int | None = None) -> list[Job[K_co, V_co]]:
         """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
 
-        If the calling thread or task has left its loop over the previous list early, the jobs that the loop did not
-        reach return to the queue without using an attempt.
+        If the calling thread or task has left its loop over the previous list early, the job at which it did so is
+        released. The jobs that the loop did not reach return to the queue without using an attempt.
 
         Args:
             timeout: Maximum time to wait for the first job, in seconds.
@@ -146,16 +140,19 @@ class ShareConsumer(Generic[K_co, V_co]):
         engine, job, self._current = self._engine, self._current, None
         if job is None or engine.closed or engine.is_foreign:
             return
-        if (held := self._delivered.pop(place_of(job), None)) is not None:
-            engine.finish(held[1], RELEASE)
-            engine.log.warn(
-                "released jobs", "%s is released, because its loop ended early", describe_job(job)
-            )
+        self._release_abandoned([job])
         engine.return_fetched()
         try:
             engine.exchange()
         except StreamlogError as error:  # a generator's finalizer cannot raise
             engine.log.warn("failures", "jobs may be delivered again: %s", error)
+
+    def _release_abandoned(self, jobs: list[Job]) -> None:
+        for job in jobs:
+            if (held := self._delivered.pop(place_of(job), None)) is not None:
+                self._engine.finish(held[1], RELEASE)
+                message = "%s is released, because its loop ended early"
+                self._engine.log.warn("released jobs", message, describe_job(job))
 
     def _next(self, *, may_raise: bool) -> Job | None:
         engine = self._engine
@@ -186,6 +183,7 @@ class ShareConsumer(Generic[K_co, V_co]):
                 "acknowledgement_mode='explicit', call acknowledge() for every job before polling again"
             )
         if polled:
+            self._release_abandoned(polled.abandoned())
             self._return_unread(unread)
         self._accept_delivered(set())
 
@@ -274,13 +272,14 @@ class ShareConsumer(Generic[K_co, V_co]):
         """In implicit mode, accept the jobs that were delivered, and wait until that is stored.
 
         The current job of a loop is not accepted, because the loop's body may have failed. Neither are the jobs
-        that a loop over a poll's list has not reached.
+        that a loop over a poll's list has not reached, or at which it was left.
 
         Raises:
             InvalidRecordStateError: The consumer no longer holds a job.
         """
         if self.config.acknowledgement_mode == "implicit" and self._current is None:
             self._engine.check_open()
+            self._release_abandoned(self._last_polled.abandoned())
             self._accept_delivered(self._unread())
         self._engine.exchange()
 

@@ -1,11 +1,10 @@
 """The `ShareGroup` class: a job queue with its options, consumers, scheduled jobs and `run`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import tzinfo
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, cast
+from typing import Any, Final, Generic, cast
 
 from msgspec.structs import replace
 
@@ -24,11 +23,11 @@ from streamlog.client.handles import (
 )
 from streamlog.client.queues import failed_jobs, moved_topics, purging
 from streamlog.client.queues.engine import ShareEngine
-from streamlog.client.queues.job import FailedJob, QueuedJob, ScheduledJob
+from streamlog.client.queues.job import FailedJob, QueuedJob, ScheduledJob, register_with_fastapi
 from streamlog.client.queues.listings import STATES, JobDecoder, JobState, queued_jobs
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.time_limit import timeout_ms_of
-from streamlog.client.queues.trimming import start_trimming
+from streamlog.client.queues.trimming import delete_handled_letters, start_trimming
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.record_serdes import declared_deserializers
 from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
@@ -44,6 +43,7 @@ from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ATTEMPTS_MAX, ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
+from streamlog.dates import datetime
 from streamlog.errors import (
     ConfigError,
     DiskFullError,
@@ -51,20 +51,17 @@ from streamlog.errors import (
     InvalidGroupIdError,
     ReadOnlyError,
     StoreFullError,
+    StreamlogError,
     UnsupportedOperationError,
 )
 from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.hooks.signals import ended_by_sigterm
-
-if TYPE_CHECKING:
-    from datetime import datetime, tzinfo
-
-    from streamlog.client.queues.backend import ShareGroups
-    from streamlog.client.queues.job import Job, QueueStatus
-    from streamlog.client.report import Report
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.config.durations import Seconds
-    from streamlog.record import HeadersLike, TopicPartition
+lazy from streamlog.client.queues.backend import ShareGroups
+lazy from streamlog.client.queues.job import Job, QueueStatus
+lazy from streamlog.client.report import Report
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.record import HeadersLike, TopicPartition
 
 DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 """Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
@@ -168,6 +165,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         Returns:
             The numbers of waiting, running, delayed and failed jobs, and the age of the oldest.
         """
+        register_with_fastapi()
         status = unfinished_status(self)
         return replace(status, failed=failed_jobs.count_failed(self._cluster, self.group_id))
 
@@ -346,6 +344,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         backend_of(self._cluster).check_may_write("retrying jobs")
         chosen = None if jobs is OMITTED else [str(getattr(job, "id", job)) for job in _one_or_several(jobs)]
         enqueued, _ = failed_jobs.retry_failed(self._cluster, self.group_id, chosen, self._topics or ())
+        self._delete_handled()
         return enqueued
 
     def purge(
@@ -362,7 +361,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             waiting: Discard the jobs that wait for a worker or a retry. This is the default, unless another
                 kind or `jobs` is chosen.
             scheduled: Discard the scheduled and periodic jobs.
-            failed: Discard the failed jobs. Their dead letters stay in their topic.
+            failed: Discard the failed jobs. Their dead letters stay in their topic, unless `delete_finished` is set.
             jobs: Discard only these: one or several names, or items of `jobs()`, `scheduled()` or `failed()`.
                 They can be of any kind, unless kinds are chosen too. Those that have started or finished
                 since they were listed are skipped. An empty selection discards nothing, and a periodic job is
@@ -388,10 +387,18 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         backend_of(self._cluster).check_may_write("purging jobs")
         kinds = [kind for kind, flag in flags.items() if flag]
         if jobs is OMITTED:
-            return sum(purging.purge(self._cluster, self.group_id, kinds).values())
-        if waiting is not True and not (scheduled or failed):
-            kinds += ["scheduled", "failed"]
-        return sum(purging.purge_chosen(self._cluster, self.group_id, _one_or_several(jobs), kinds).values())
+            counts = purging.purge(self._cluster, self.group_id, kinds)
+        else:
+            if waiting is not True and not (scheduled or failed):
+                kinds += ["scheduled", "failed"]
+            counts = purging.purge_chosen(self._cluster, self.group_id, _one_or_several(jobs), kinds)
+        if counts.get("failed"):
+            self._delete_handled()
+        return sum(counts.values())
+
+    def _delete_handled(self) -> None:
+        with suppress(StreamlogError):  # the workers try again, and report the error
+            delete_handled_letters(self._cluster, self.group_id)
 
     def _check_exists(self) -> None:
         if self.group_id not in self._groups.names():
@@ -541,6 +548,11 @@ def opened(group: ShareGroup) -> ShareGroup:
         with suppress(ReadOnlyError):
             declare(group)
     return group
+
+
+def cluster_of(group: ShareGroup) -> ClusterClients:
+    """Return the cluster that created a group."""
+    return group._cluster
 
 
 def prepare_scheduling(group: ShareGroup) -> Mapping[str, Any]:

@@ -1,11 +1,10 @@
 """The `timeout` of a blocking run. Python cannot stop a thread, so a handler that hangs is left behind in one."""
 
-from __future__ import annotations
-
 from contextvars import copy_context
 from functools import partial
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
 from streamlog.client.groups.worker import SLICE_MS, check_finished
@@ -15,15 +14,11 @@ from streamlog.core.share.share_events import ACCEPT
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import client_lock, current_frames
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.groups.worker import Run
-    from streamlog.client.queues.engine import ShareEngine
-    from streamlog.client.queues.job import Job
-    from streamlog.client.queues.job_metrics import JobMetrics
-    from streamlog.runtime import Runtime
+lazy from streamlog.client.groups.worker import Run
+lazy from streamlog.client.queues.engine import ShareEngine
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.client.queues.job_metrics import JobMetrics
+lazy from streamlog.runtime import Runtime
 
 SUCCESSES_MAX: Final = 10_000
 """The number of late successes that are remembered, since their jobs may never return to this run."""

@@ -3,27 +3,23 @@
 Every process with an open consumer of the group does this. Deleting is idempotent, so there is no election.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterator
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, component_of, runtime_of
-from streamlog.client.queues.failed_jobs import failed_names
+from streamlog.client.queues.failed_jobs import failed_names, forget_deleted, handled_ends, resending_group
 from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.flow_registry import components
 from streamlog.client.services.letters import is_letter
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger, Service
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 INTERVAL_MS: Final = 5_000
 CHECK_MS: Final = 500
@@ -33,6 +29,7 @@ CHECK_MS: Final = 500
 def delete_finished(cluster: ClusterClients, group_id: str) -> None:
     """Delete a group's finished jobs, up to the first record that any group has yet to read or to retry."""
     groups = admin_of(cluster).share_groups()
+    delete_handled_letters(cluster, group_id)
     topic_ids = {name: _topic_id(cluster, name) for name in groups.topics(group_id)}
     bounds = {
         tp: offset
@@ -43,7 +40,27 @@ def delete_finished(cluster: ClusterClients, group_id: str) -> None:
         return
     for topics, offsets in _other_readers(cluster, group_id):
         bounds |= {tp: min(bound, offsets.get(tp, 0)) for tp, bound in bounds.items() if tp.topic in topics}
-    bounds |= _before_letters(cluster, group_id, bounds)
+    _delete_before(cluster, bounds | _before_letters(cluster, group_id, bounds), topic_ids)
+
+
+def delete_handled_letters(cluster: ClusterClients, group_id: str) -> None:
+    """With `delete_finished`, delete the retried and purged jobs at the start of a group's dead-letter topic."""
+    config = admin_of(cluster).share_groups().config(group_id)
+    topic = config.dead_letters
+    if not config.delete_finished or topic is None or not (topic_id := _topic_id(cluster, topic)):
+        return
+    if is_compacted(cluster, topic) or not (bounds := handled_ends(cluster, group_id, topic)):
+        return
+    for topics, offsets in _other_readers(cluster, "", resending_group(topic)):
+        if topic in topics:
+            bounds = {tp: min(bound, offsets.get(tp, 0)) for tp, bound in bounds.items()}
+    _delete_before(cluster, bounds, {topic: topic_id})
+    forget_deleted(cluster, topic)
+
+
+def _delete_before(
+    cluster: ClusterClients, bounds: dict[TopicPartition, int], topic_ids: dict[str, str]
+) -> None:
     for tp, bound in bounds.items():
         partition = cluster.topic(tp.topic)[tp.partition]
         if bound > partition.log_start_offset and _topic_id(cluster, tp.topic) == topic_ids.get(tp.topic):
@@ -82,14 +99,14 @@ def _topic_id(cluster: ClusterClients, topic: str) -> str:
 
 
 def _other_readers(
-    cluster: ClusterClients, group_id: str
+    cluster: ClusterClients, queue: str, consumer_group: str = ""
 ) -> Iterator[tuple[set[str], dict[TopicPartition, int]]]:
-    """Yield the topics of each other group, and the first offsets that it still needs."""
+    """Yield the topics of each group but the named ones, and the first offsets that it still needs."""
     queues = admin_of(cluster).share_groups()
     for name in queues.names():
-        if name != group_id:
+        if name != queue:
             yield set(queues.topics(name)), queues.offsets(name)
-    for name in cluster.groups:
+    for name in set(cluster.groups) - {consumer_group}:
         group = cluster.consumer_group(name)
         topics, offsets = group.topics, group.offsets()
         yield {*topics, *(tp.topic for tp in offsets)}, offsets

@@ -8,12 +8,10 @@ Invariants:
     that were not started, and renews the lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 from streamlog.client.declarations.declared_reading import other_member
 from streamlog.client.groups.error_policy import uses_attempt
@@ -33,12 +31,9 @@ from streamlog.errors import (
 )
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import Runtime, Service
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from streamlog.client.queues.job import Job
-    from streamlog.record import Record
-
-T = TypeVar("T")
 CHECK_MS: Final = HOLD_US // 2_000
 
 
@@ -76,7 +71,7 @@ class QueueWorker:
 
     # -- the calls that asyncio overrides --------------------------------------------------------------------
 
-    async def _call(self, function: Callable[[], T]) -> T:
+    async def _call[T](self, function: Callable[[], T]) -> T:
         """Make a call that may block."""
         return function()
 
@@ -276,7 +271,7 @@ class QueueWorker:
                 self._run.log.warn("late acknowledgements", "jobs may be handled again: %s", error)
 
 
-_Attempt = tuple[int, int, Exception | None, BaseException | None]
+type _Attempt = tuple[int, int, Exception | None, BaseException | None]
 """A job's outcome, its delay, the error for its dead letter, and the error that ends the run."""
 
 

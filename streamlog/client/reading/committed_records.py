@@ -3,22 +3,15 @@
 Clients of Apache Kafka do not see transaction markers, so there a read ends at the last stable offset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING
 
-from streamlog.client.groups.row_claims import ticket_of
-from streamlog.client.reading.decided_offsets import DecidedOffsets, OpenTransaction, joined_ranges
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.columns import Columns
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.client.reading.decided_offsets import DecidedOffsets, OpenTransaction, joined_ranges
+lazy from streamlog.client.reading.record_decoder import Spelling
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.columns import Columns
+lazy from streamlog.core.replica.replica import ReplicaState
 
 
 class CommittedRecords:
@@ -55,12 +48,20 @@ class CommittedRecords:
         progress.next_offset += 1
         return True
 
-    def is_undecided(self, key: bytes, ticket: Ticket, spelling: Spelling) -> bool:
-        """Return whether an update must wait for an open transaction on its canonical key, or for an earlier claim."""
+    def open_spans(self) -> list[Span]:
+        """Return the offsets that have been passed over, because their transactions are open."""
+        return [
+            (number, offsets)
+            for number, progress in self._partitions.items()
+            for transaction in progress.open.values()
+            for offsets in joined_ranges(transaction.batches)
+        ]
+
+    def is_undecided(self, key: bytes, spelling: Spelling) -> bool:
+        """Return whether an open transaction has written to a canonical key."""
         for number, progress in self._partitions.items():
             for transaction in progress.open.values():
-                has_key = key in self._keys_of(number, transaction, spelling)
-                if has_key and (transaction.ticket is None or transaction.ticket < ticket):
+                if key in self._keys_of(number, transaction, spelling):
                     return True
         return False
 
@@ -69,7 +70,6 @@ class CommittedRecords:
         spans = [(number, offsets) for offsets in joined_ranges(transaction.batches[count:])]
         for part in self._follower.read_spans(spans):
             keys.update(spelling.canonical_keys(part))
-            transaction.ticket = ticket_of(part.headers[0]) if part.headers else None
         transaction.keys[spelling.name] = len(transaction.batches), keys
         return keys
 
@@ -83,6 +83,15 @@ def decided_spans(follower: LogFollower, ranges: Mapping[int, range]) -> list[Sp
     return [
         (number, range(offsets.start, min(offsets.stop, ranges[number].stop))) for number, offsets in spans
     ]
+
+
+def open_spans(follower: LogFollower, views: Sequence[ReplicaState]) -> list[Span]:
+    """Return the offsets of the transactions that are open at some views."""
+    progress = CommittedRecords(
+        follower, {number: view.last_stable_offset for number, view in enumerate(views)}
+    )
+    progress.advance(views)
+    return progress.open_spans()
 
 
 def with_later_records(

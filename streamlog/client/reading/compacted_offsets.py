@@ -1,18 +1,14 @@
 """Find out whether compaction has removed records that a reader has not seen."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.client.cluster_core import backend_of, is_remote
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import TopicPartition
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.record import TopicPartition
 
 READ_BYTES: Final = 1 << 20
 READ_RECORDS: Final = 10_000

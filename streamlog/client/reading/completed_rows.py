@@ -1,7 +1,5 @@
 """Give a batch of captured rows the defaults of the columns that their table has gained since."""
 
-from __future__ import annotations
-
 from itertools import repeat
 
 from msgspec.structs import replace

@@ -1,55 +1,57 @@
 """A feed's position as text, and the check that its topic still has everything after that position."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from hashlib import blake2s
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 import msgspec
 
 from streamlog.client.cluster_core import runtime_of
-from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.errors import ConfigError, OffsetOutOfRangeError
-from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.services.timelines import Timelines
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.timelines import Timelines
+lazy from streamlog.core.replica.replica import ReplicaState
 
 DIGEST_BYTES: Final = 6
-TEXT_LENGTH_MAX: Final = 200_000
+TEXT_LENGTH_MAX: Final = 400_000
 """More than the cursor of 10,000 partitions needs."""
-_Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-_decode: Final = msgspec.msgpack.Decoder(tuple[list[_Number], _Number, str | None]).decode
+_REMOVED: Final = "compaction has removed a deletion after it"
+type _Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
-class Cursor(NamedTuple):
-    """The next offset of each partition, and a time before which no tombstone after them could begin to expire."""
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
+    """The position of a feed."""
 
-    offsets: Sequence[int]
-    time_ms: int
+    offsets: list[_Number]
+    """The next offset of each partition."""
+    time_ms: _Number
+    """On Kafka, a time before which no tombstone after the offsets could begin to expire. In a directory it is 0."""
     timeline: str | None = None
     """The ID of the directory's timeline, or None on Kafka."""
+    harmless_ends: dict[_Number, _Number] = {}
+    """The harmless end (see `Removals`) of each partition in which the feed has yet to reach it."""
 
     def text(self, topic_id: str) -> str:
         """Return the cursor in characters that are safe in a URL. The digest detects mistakes, and is no signature."""
-        data = msgspec.msgpack.encode(tuple(self))
+        fields = msgspec.structs.astuple(self)
+        data = msgspec.msgpack.encode(fields if self.harmless_ends else fields[:-1])
         digest = blake2s(topic_id.encode() + data, digest_size=DIGEST_BYTES).digest()
         return urlsafe_b64encode(data + digest).decode().rstrip("=")
+
+
+_decode: Final = msgspec.msgpack.Decoder(Cursor).decode
 
 
 def parsed_cursor(text: object, topic: str, topic_id: str) -> Cursor:
     """Return the cursor that has a text. Raise ConfigError unless it belongs to the topic."""
     if isinstance(text, str) and len(text) <= TEXT_LENGTH_MAX:
         with suppress(ValueError, msgspec.DecodeError):
-            cursor = Cursor(*_decode(urlsafe_b64decode(text + "==")[:-DIGEST_BYTES]))
+            cursor = _decode(urlsafe_b64decode(text + "==")[:-DIGEST_BYTES])
             if cursor.text(topic_id) == text:
                 return cursor
     raise ConfigError(
@@ -88,33 +90,57 @@ def check_timeline(topic: str, cursor: Cursor, timelines: Timelines) -> None:
 
 def check_tombstones(
     cluster: ClusterClients, topic: str, cursor: Cursor, views: Sequence[ReplicaState]
-) -> None:
-    """Raise OffsetOutOfRangeError if compaction has removed records after a cursor that is as old as a tombstone gets."""
+) -> dict[int, int]:
+    """Raise OffsetOutOfRangeError if a cursor has missed a deletion. Return the harmless ends with which it resumes."""
     offsets = [*cursor.offsets, *[0] * (len(views) - len(cursor.offsets))]
-    unread = [
-        (number, range(offset, view.last_stable_offset))
+    unread = {
+        number: range(offset, view.last_stable_offset)
         for number, (offset, view) in enumerate(zip(offsets, views, strict=True))
         if offset < view.last_stable_offset
-    ]
-    age_ms = runtime_of(cluster).clock.wall_ms() - cursor.time_ms
-    if not unread or age_ms < RetentionLimits(cluster, topic).current().tombstone_ms:
-        return
+    }
+    is_recent = bool(unread) and _is_recent(cluster, topic, cursor)
     with closing(LogFollower(cluster, topic)) as follower:
-        _check_gaps(cluster, topic, follower, unread)
+        if not follower.is_remote:
+            return {
+                number: _checked_harmless_end(follower, topic, number, span.start, cursor, is_recent)
+                for number, span in unread.items()
+            }
+        if (
+            unread
+            and not is_recent
+            and "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
+        ):
+            _search_gaps(follower, topic, unread)
+    return {}
 
 
-def _check_gaps(
-    cluster: ClusterClients, topic: str, follower: LogFollower, unread: list[tuple[int, range]]
-) -> None:
-    for number, span in unread:
-        # A client of Kafka cannot tell a removed record from a transaction's marker.
-        if follower.is_remote:
-            compacts = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
-            has_gap = compacts and sum(map(len, follower.read({number: span}))) < len(span)
-        else:
-            has_gap = is_compacted_after(cluster, TopicPartition(topic, number), span.start)
-        if has_gap:
+def _is_recent(cluster: ClusterClients, topic: str, cursor: Cursor) -> bool:
+    """Return whether a cursor has a time, as those of Kafka and of 0.5.0 do, and no later tombstone can have expired."""
+    age_ms = runtime_of(cluster).clock.wall_ms() - cursor.time_ms
+    return cursor.time_ms > 0 and age_ms < RetentionLimits(cluster, topic).current().tombstone_ms
+
+
+def _checked_harmless_end(
+    follower: LogFollower, topic: str, number: int, offset: int, cursor: Cursor, is_recent: bool
+) -> int:
+    removals = follower.removals(number)
+    earlier = removals.highest_end_offset if is_recent else cursor.harmless_ends.get(number, 0)
+    if removals.is_missed(offset, earlier):
+        raise _lost(topic, number, offset, _REMOVED)
+    return removals.harmless_end(offset, earlier)
+
+
+def _search_gaps(follower: LogFollower, topic: str, unread: Mapping[int, range]) -> None:
+    """Raise at any offset without a record. A client of Kafka cannot tell a removed one from a transaction's marker."""
+    for number, span in unread.items():
+        if span.start and sum(map(len, follower.read({number: span}))) < len(span):
             raise _lost(topic, number, span.start, "compaction may have removed a deletion after it")
+
+
+def check_gap(follower: LogFollower, topic: str, number: int, offset: int, harmless_end: int) -> None:
+    """Raise OffsetOutOfRangeError if a read that has found a gap after an offset has missed a deletion."""
+    if not follower.is_remote and follower.removals(number).is_missed(offset, harmless_end):
+        raise _lost(topic, number, offset, _REMOVED)
 
 
 def _lost(topic: str, number: int, offset: int, reason: str) -> OffsetOutOfRangeError:

@@ -7,16 +7,12 @@ A consumer stops at 3, because it resumes from one offset. A table needs only th
 key, so it can read the others first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 import msgspec
 
-if TYPE_CHECKING:
-    from streamlog.format.batch import BatchHeader
+lazy from streamlog.format.batch import BatchHeader
 
 
 class OpenTransaction(msgspec.Struct):
@@ -25,8 +21,6 @@ class OpenTransaction(msgspec.Struct):
     batches: list[range] = []
     keys: dict[Hashable, tuple[int, set[bytes | None]]] = {}
     """A cache for the reader: by the name of a spelling, a number of batches and their canonical keys."""
-    ticket: tuple[int, int] | None = None
-    """Set with `keys` if the transaction only claims them, and so will be aborted (see `groups/row_claims.py`)."""
 
 
 class DecidedOffsets:

@@ -5,19 +5,14 @@ duplicate. A record that is resent for all readers is one only if its original i
 the original, and the letter of a source connector never had one. See `groups.resent_copies` for the headers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from streamlog.client.groups.resent_copies import GROUP, TOPIC, original_offsets, records_between
-from streamlog.client.reading.latest import selected_records
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-    from streamlog.record import Headers
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.reading.latest import selected_records
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Headers
 
 
 def duplicates_among(

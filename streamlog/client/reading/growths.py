@@ -4,18 +4,13 @@ A growth consists of the end offsets that the older partitions had. No record th
 delivered before all those that precede it. For consumer groups, see `backends/local/key_order.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.client.cluster_core import backend_of, is_remote
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.core.replica.replica import ReplicaState
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.core.replica.replica import ReplicaState
-
-Ends = tuple[int, ...]
+type Ends = tuple[int, ...]
 
 
 def growths_of(cluster: ClusterCore, topic: str) -> Sequence[Ends]:

@@ -3,11 +3,9 @@
 The index can be incomplete, or be removed during a read. Each caller therefore has another way to the same result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import Final, cast
 
 from streamlog.broker.partitions.reading import check_end_known, corrupt_at
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -18,17 +16,14 @@ from streamlog.core.cluster.topic_changes import is_indexed
 from streamlog.errors import ClosedError, CorruptRecordError, LeaderNotAvailableError
 from streamlog.storage.key_finding import KeyFinder, KeySearch, TooManyStraysError
 from streamlog.storage.key_slots import NO_KEY_SLOT, slot_in
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.reading.key_forms import KeyForms
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
+lazy from streamlog.storage.log import Reader
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.client.reading.key_forms import KeyForms
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
-    from streamlog.storage.log import Reader
-
-ResultT = TypeVar("ResultT")
 PAGE_RECORDS: Final = 1_000
 PAGE_BYTES: Final = 1 << 20
 """The limits of the records that are read from one snapshot."""
@@ -93,7 +88,7 @@ class IndexedKeys:
             if image.replicas == store and finder.is_complete and not finder.has_entries(search):
                 yield number
 
-    def search(
+    def search[ResultT](
         self, topic_id: str, number: int, end_offset: int, read: Callable[[KeyFinder], ResultT]
     ) -> tuple[ReplicaState, ResultT]:
         """Call `read` in a snapshot of a partition, and return the snapshot's offsets with the result.
@@ -105,7 +100,7 @@ class IndexedKeys:
         except TRANSIENT_ERRORS:  # preparing for retries would slow down each lookup
             return retried(IndexedKeys._search)(self, topic_id, number, end_offset, read)
 
-    def _search(
+    def _search[ResultT](
         self, topic_id: str, number: int, end_offset: int, read: Callable[[KeyFinder], ResultT]
     ) -> tuple[ReplicaState, ResultT]:
         backend = self._backend

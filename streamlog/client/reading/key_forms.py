@@ -4,8 +4,6 @@ A rule may list a form only if the reader takes every key of that form for the v
 read it. SQL warns of unreadable keys, so its rules also omit the forms that can have one.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from streamlog.storage.key_slots import KeyForm

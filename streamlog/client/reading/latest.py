@@ -5,21 +5,23 @@ several partitions, whose offsets cannot be compared. Of the last record in each
 the highest timestamp. On a tie, it is the one in the partition that producers would choose now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress, repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.columns import Columns
 from streamlog.columns import selected_records as selected_records
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
-
-Entry = tuple[Any, ...]
+type Entry = tuple[Any, ...]
 """A record's offset, timestamp and key, followed by the fields that the caller keeps."""
+
+
+def is_row(latest: Record, expired: range) -> bool:
+    """Return whether a key's latest record is a row: it is no tombstone, and its timestamp is not `expired`."""
+    return latest.value is not None and latest.timestamp not in expired
 
 
 class LatestRecords:

@@ -1,18 +1,18 @@
 """Read what a topic has gained since an earlier read, for the replicas of tables and of streams stores."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import cached_property
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+lazy from contextlib import AbstractContextManager
 
 from streamlog.broker.partitions.reading import aborted_in_read, corrupt_at
-from streamlog.client.cluster_core import backend_of, is_remote
+from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.read_ends import ReadEnd, Rest
+from streamlog.client.reading.retention_limits import RetentionLimits
 from streamlog.client.retrying import TRANSIENT_ERRORS, retried
 from streamlog.columns import FIELDS, Columns, columns_of
 from streamlog.errors import CorruptRecordError, StreamlogTimeoutError
@@ -20,15 +20,16 @@ from streamlog.record import OffsetAndTimestamp, TopicPartition
 from streamlog.runtime.nonblocking import check_may_block
 from streamlog.storage.columns import read_columns
 from streamlog.storage.log import iterate_headers, iterate_values
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.reading.stale_copies import LogPosition
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.format.batch import BatchHeader
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.consuming.consumer import Consumer, engine_of
+lazy from streamlog.client.reading.stale_copies import LogPosition, Removals, may_outlast_tombstones
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.format.batch import BatchHeader
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.storage.removed_tombstones import load_clean_end, load_removed
 
 EMPTY_POLLS_MAX: Final = 30
 """A read fails after this many consecutive polls, of one second each, that return no records."""
@@ -39,10 +40,12 @@ FETCH_WAIT_MS: Final = 10
 HEADERS_MAX: Final = 1_000
 """The number of batch headers that are read from one snapshot."""
 PART_RECORDS: Final = 10_000
-Span = tuple[int, range]
+type Span = tuple[int, range]
 """A partition and some of its offsets."""
 type LogStart = ReplicaState | LogPosition
 """The state of a partition when a read began."""
+type Opened = tuple[Partition, ReplicaState, AbstractContextManager[Snapshot]]
+"""A directory's partition, its offsets, and a snapshot that has their records."""
 
 
 class LogFollower:
@@ -64,8 +67,6 @@ class LogFollower:
     def consumer(self) -> Consumer:
         """The consumer, which has no assignment between reads."""
         if self._consumer is None:
-            from streamlog.client.consuming.consumer import engine_of  # not needed to write a table
-
             self._consumer = self._cluster.consumer(
                 isolation_level="read_committed",
                 auto_offset_reset="earliest",
@@ -180,6 +181,25 @@ class LogFollower:
         partition = backend.partition(self._topic, number)
         return backend.leader_of(partition).reader.offset_for_timestamp(partition, time_ms, "read_committed")
 
+    @retried
+    def removals(self, number: int) -> Removals:
+        """Return the tombstones that compaction has removed from a directory's partition."""
+        partition, _, opened = self._open(number)
+        with opened as snapshot:
+            removed = load_removed(snapshot, partition.log_id)
+            return Removals(*removed, max(load_clean_end(snapshot, partition.log_id), *removed))
+
+    def may_lack_tombstones(self, spans: Iterable[Span], updated_ms: int) -> bool:
+        """Return whether a copy that was up to date at a wall-clock time may miss a deletion in its next spans."""
+        if not self.is_remote:
+            return any(self.removals(number).is_missed(offsets.start) for number, offsets in spans)
+        pause_ms = runtime_of(self._cluster).clock.wall_ms() - updated_ms
+        return may_outlast_tombstones(pause_ms, self._limits.current().tombstone_ms)
+
+    @cached_property
+    def _limits(self) -> RetentionLimits:
+        return RetentionLimits(self._cluster, self._topic)
+
     def headers(self, number: int, start: int, end: int) -> Iterator[BatchHeader]:
         """Yield the headers of the batches between two offsets of a directory's partition."""
         while start < end and (headers := self._fetch_headers(number, start, end)):
@@ -188,11 +208,9 @@ class LogFollower:
 
     @retried
     def _fetch_headers(self, number: int, start: int, end: int) -> list[BatchHeader]:
-        backend = cast("LogBackend", self._backend)
-        partition = backend.partition(self._topic, number)
-        _, snapshot = backend.leader_of(partition).reader.open(partition)
+        partition, _, opened = self._open(number)
         try:
-            with snapshot:
+            with opened as snapshot:
                 headers = (stored.header for stored in iterate_headers(snapshot, partition.log_id, start))
                 return list(takewhile(lambda header: header.base_offset < end, islice(headers, HEADERS_MAX)))
         except CorruptRecordError as error:
@@ -212,12 +230,10 @@ class LogFollower:
                     yield part
 
     def _fetch(self, tp: tuple[str, int], start: int, end: int, fields: frozenset[str]) -> Any:
-        backend = cast("LogBackend", self._backend)
-        partition = backend.partition(*tp)
-        view, snapshot = backend.leader_of(partition).reader.open(partition)
+        partition, view, opened = self._open(tp[1])
         start = max(start, view.log_start_offset)
         try:
-            with snapshot:
+            with opened as snapshot:
                 if end < view.high_watermark:  # only whole batches are read, and `end` may be inside one
                     last_offset = next(iterate_values(snapshot, partition.log_id, end - 1), (end - 1,))[0]
                     end = min(last_offset + 1, view.high_watermark)
@@ -229,6 +245,11 @@ class LogFollower:
                 )
         except CorruptRecordError as error:
             raise corrupt_at(*tp, start, error) from error
+
+    def _open(self, number: int) -> Opened:
+        backend = cast("LogBackend", self._backend)
+        partition = backend.partition(self._topic, number)
+        return partition, *backend.leader_of(partition).reader.open(partition)
 
     def _consume(self, consumer: Consumer, unread: dict[TopicPartition, range]) -> Iterator[Columns]:
         consumer.assign(unread)
@@ -252,6 +273,11 @@ class LogFollower:
                 )
         self.has_met_gaps |= missing > 0
         consumer.unsubscribe()
+
+
+def has_gap(part: Columns, offset: int) -> bool:
+    """Return whether some offsets have no record between the one from which a part was read and the part's end."""
+    return part.offsets[-1] + 1 - offset > len(part)
 
 
 def stable_ranges(views: Sequence[ReplicaState]) -> dict[int, range]:

@@ -14,15 +14,13 @@ Lines of other layouts have no say, so a log is read in the same way alone and i
 question. The topic is read for a layout only when one of its lines does.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.files.container_logs import unwrapped
 from streamlog.files.generic_logs import (
@@ -46,13 +44,11 @@ from streamlog.files.log_lines import (
 )
 from streamlog.files.log_times import date_orders, numeric_date
 from streamlog.record import TopicPartition
+lazy from streamlog.columns import Columns
 
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-
-File = bytes | None
+type File = bytes | None
 """The `file` header of a record."""
-ReadTopic = Callable[[Mapping[TopicPartition, int]], Iterable["Columns"]]
+type ReadTopic = Callable[[Mapping[TopicPartition, int]], Iterable["Columns"]]
 """Yields the values and headers of a topic's records, from the given offsets or else from the start."""
 
 SAMPLE_LINES: Final = 1_000

@@ -4,13 +4,11 @@ A line without a header, such as part of a stack trace, is NULL in every column.
 formats read `17/06/09` year first, as Spark writes it. In any other line, an ambiguous date is NULL and is reported.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Sequence
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from functools import cache, cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -23,14 +21,13 @@ from streamlog.client.reading.log_layouts import (
     layout_of,
     may_be_sentence,
 )
+from streamlog.dates import date, datetime
 from streamlog.files.generic_logs import SENTENCE, Fields, level_at, level_indexes
 from streamlog.files.log_lines import FORMAT, FORMATS, KINDS, header_of, is_continuation, line_of
 from streamlog.files.log_times import ORDERS, has_zone, needs_order, parse_timestamp
 from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, header_values, local_to_utc
 from streamlog.values.inference import INTEGERS
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
+lazy from streamlog.columns import Columns
 
 _SHORT_YEAR: Final = re.compile(r"\d\d[-/]\d\d[-/]\d\d[ T]")
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")

@@ -5,27 +5,23 @@ A record is a line of text (`log_parser.py`) or a JSON object, and a container r
 names. No column depends on the other logs in the topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
-from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.client.reading.latest import selected
 from streamlog.client.reading.log_parser import ParsedLines, converted, day_of, is_ambiguous
+from streamlog.dates import datetime
 from streamlog.files.container_logs import container_lines, unwrapped
 from streamlog.files.json_logs import LOG_FIELDS, log_field
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.files.log_lines import KINDS, is_continuation
 from streamlog.files.log_times import has_zone, needs_order, parse_timestamp
 from streamlog.files.log_zones import ORDER_HEADER, header_values, local_to_utc, zones_of
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.log_layouts import TopicLayouts
-    from streamlog.columns import Columns
+lazy from streamlog.client.reading.log_layouts import TopicLayouts
+lazy from streamlog.columns import Columns
 
 MAIN_COLUMNS: Final = ("time", "level", "message")
 """The columns that every topic of log lines has, always with the same types."""
@@ -33,7 +29,7 @@ CONTAINER_COLUMNS: Final = ("stream", "log")
 """The columns of a container's line, named as in Docker's files."""
 AMBIGUOUS_DATE: Final = "has no clear order of day, month and year"
 DATE_ORDER_ADVICE: Final = "Import the log into a new topic with --date-order dmy, mdy or ymd (date_order=)"
-ReportAmbiguous = Callable[[int, str], None]
+type ReportAmbiguous = Callable[[int, str], None]
 """Takes the index of a record whose time is NULL because of an `AMBIGUOUS_DATE`, and that time."""
 _decode_object: Final = msgspec.json.Decoder(dict[str, Any]).decode
 

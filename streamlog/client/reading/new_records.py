@@ -10,27 +10,26 @@ Invariants:
  3. The lock is reentrant and is never held during I/O, because a finalizer may remove a subscription.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import runtime_of
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.staleness import AddedPartitions, check_topics, reject_recreated_topics
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError, OffsetOutOfRangeError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.columns import Columns
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.reading.record_decoder import Spelling
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.columns import Columns
 
 POLL_SECONDS: Final = 0.25
 """The longest wait for records between two checks for added partitions."""
+SKIPPED_MS: Final = 250
+"""The interval at which all partitions are checked for markers and aborted records that the consumer has skipped."""
 PARTS_MAX: Final = 64
 """The number of batches that may wait for a feed."""
 
@@ -71,11 +70,14 @@ class NewRecords:
         if is_new:
             reader.start()
 
-    def take(self, subscription: Subscription) -> tuple[list[Columns], dict[int, int]]:
-        """Return the parts that have arrived, and the offsets before which there are no others."""
+    def take(self, subscription: Subscription) -> tuple[list[Columns], dict[int, int], dict[int, int]]:
+        """Return the parts that have arrived, the offsets before which there are no others, and the `removed_ends`."""
         with self._lock:
             parts, subscription.parts = subscription.parts, []
-            return parts, {} if subscription.reader is None else dict(subscription.reader.ends)
+            reader = subscription.reader
+            return (
+                (parts, {}, {}) if reader is None else (parts, dict(reader.ends), dict(reader.removed_ends))
+            )
 
     def wake_later(self, subscription: Subscription) -> None:
         """Wake a feed after the next poll, because the end of a transaction that it waits for may bring no records."""
@@ -116,6 +118,8 @@ class _Reader:
         self.topic_id = topic_id
         self.ends = dict(enumerate(offsets))
         """The offset of each partition before which the records were delivered."""
+        self.removed_ends: dict[int, int] = {}
+        """The offset of each partition before which compaction has removed a tombstone that was not delivered."""
         self._wanted: dict[tuple[Hashable, bytes | None], dict[Subscription, None]] = {}
         """The subscriptions by the name of their spelling and their key."""
         self.waiting: set[Subscription] = set()
@@ -171,9 +175,12 @@ class _Reader:
                 added = AddedPartitions(cluster, consumer)
                 check_topics(cluster, {self._topic: self.topic_id})
                 self._consumer = consumer
+                now_ms, due_ms = runtime_of(cluster).clock.monotonic_ms, 0
                 while not self._is_stopped:
-                    for part in consumer.poll_columns(POLL_SECONDS, fields=FIELDS):
-                        self._deliver(part)
+                    self._poll(consumer)
+                    if now_ms() >= due_ms:
+                        due_ms = now_ms() + SKIPPED_MS
+                        self._pass_skipped(consumer)
                     added.assign(has_records=True)  # the only new records may be in the added partitions
                     for _ in range(len(self.waiting)):
                         self.waiting.pop().wake()
@@ -182,11 +189,39 @@ class _Reader:
         except Exception as error:
             self._fail(error)
 
+    def _poll(self, consumer: Consumer) -> None:
+        parts = consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
+        lasts = {part.partition: part for part in parts}
+        for part in parts:
+            number, end = part.partition, part.offsets[-1] + 1
+            if part is lasts[number]:  # the consumer has passed the transaction markers that follow it
+                end = consumer.position(TopicPartition(self._topic, number))
+            if end - self.ends.get(number, 0) > len(part):
+                self._note_removals(number)
+            self._deliver(part, end)
+
+    def _pass_skipped(self, consumer: Consumer) -> None:
+        """Advance past offsets that have brought no records, so that no feed fails when retention deletes them."""
+        for number, delivered in list(self.ends.items()):
+            if (end := consumer.position(TopicPartition(self._topic, number))) > delivered:
+                self._note_removals(number)
+                with self._owner._lock:
+                    self.ends[number] = end
+
+    def _note_removals(self, number: int) -> None:
+        follower = LogFollower(self._owner._cluster, self._topic)
+        if follower.is_remote:
+            return
+        removals = follower.removals(number)
+        if removals.is_missed(self.ends.get(number, 0)):
+            with self._owner._lock:
+                self.removed_ends[number] = removals.highest_end_offset
+
     def _fail(self, error: Exception | None) -> None:
         while subscriptions := self.subscriptions():  # another can be added until the last is gone
             self._owner.drop(subscriptions, error)
 
-    def _deliver(self, part: Columns) -> None:
+    def _deliver(self, part: Columns, end: int) -> None:
         interests: set[tuple[Hashable, bytes | None]] = {(None, None)}
         decoded: set[Hashable] = set()
         while True:
@@ -201,7 +236,7 @@ class _Reader:
                     ]
                     for subscription in receivers:
                         subscription.parts.append(part)
-                    self.ends[part.partition] = part.offsets[-1] + 1
+                    self.ends[part.partition] = end
                     break
         for subscription in receivers:
             if len(subscription.parts) > PARTS_MAX:

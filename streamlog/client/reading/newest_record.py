@@ -1,14 +1,10 @@
 """Find the newest record of a topic, whose fields show the columns that an import last had."""
 
-from __future__ import annotations
-
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.record import Record, TopicPartition
 
 
 def newest_record(cluster: ClusterClients, topic: str) -> Record | None:

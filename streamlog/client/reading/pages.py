@@ -1,7 +1,5 @@
 """Select the newest records by timestamp, offset and partition, for `read(last=...)` and its cursor."""
 
-from __future__ import annotations
-
 from itertools import repeat
 from operator import attrgetter
 from typing import Final
@@ -11,7 +9,7 @@ from streamlog.client.reading.record_decoder import records_in
 from streamlog.columns import Columns
 from streamlog.record import Record
 
-Position = tuple[int, int, int]
+type Position = tuple[int, int, int]
 """A record's timestamp, offset and partition."""
 position_of: Final = attrgetter("timestamp", "offset", "partition")
 

@@ -1,37 +1,35 @@
 """Decode the stored records of a topic in its declared formats, and compare their keys by value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC
 from decimal import Decimal
 from itertools import repeat
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from streamlog.client import serde
-from streamlog.client.batch_decoder import BatchDecoder
-from streamlog.client.declared_formats import encoding_of
 from streamlog.client.reading.key_forms import ALL_EXACT, INTEGER_KEYS, UUID_KEYS, KeyForms
-from streamlog.client.reading.latest import selected, selected_records
-from streamlog.client.record_serdes import (
+from streamlog.dates import datetime
+from streamlog.errors import DeserializationError, SerializationError
+from streamlog.record import Headers, Record
+from streamlog.runtime.nonblocking import check_may_block
+from streamlog.values.inexact_parts import inexact_parts
+lazy from streamlog.client import serde
+lazy from streamlog.client.batch_decoder import BatchDecoder
+lazy from streamlog.client.declared_formats import encoding_of
+lazy from streamlog.client.handles import Formats
+lazy from streamlog.client.reading.latest import selected, selected_records
+lazy from streamlog.client.record_serdes import (
     RecordSerializer,
     bound_deserializer,
     is_built_in,
     record_deserializer,
 )
-from streamlog.errors import DeserializationError, SerializationError
-from streamlog.record import Headers, Record
-from streamlog.runtime.nonblocking import check_may_block
-from streamlog.values.equal_keys import Identities, json_identities
-from streamlog.values.identity import identity
-from streamlog.values.inexact_parts import inexact_parts
-
-if TYPE_CHECKING:
-    from streamlog.client.handles import Formats
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.columns import Columns
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.columns import Columns
+lazy from streamlog.values.descriptions import Encoding
+lazy from streamlog.values.equal_keys import Identities, as_stored, json_identities, key_identities
+lazy from streamlog.values.identity import identity
 
 _SEARCHED_KEYS_MAX: Final = 4
 """The number of keys up to which a search for each is faster than hashing all the keys of a batch."""
@@ -41,7 +39,7 @@ class Spelling(NamedTuple):
     """A reader's rule for which stored keys are equal. Rules with equal names must give equal results."""
 
     name: Hashable
-    canonical_keys: Callable[[Columns], Sequence[bytes | None]]
+    canonical_keys: "Callable[[Columns], Sequence[bytes | None]]"
     """Returns the same bytes for equal keys, and None for unreadable ones."""
     identify: Callable[[Record], bytes]
     """Returns the canonical key of one record, or its stored key if that is unreadable."""
@@ -56,7 +54,7 @@ class Spelling(NamedTuple):
         return selected(part, sorted(index for key in keys for index in _indexes_of(key, canonical)))
 
 
-AS_STORED: Final = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"), ALL_EXACT)
+AS_STORED: Final[Spelling] = Spelling("bytes", lambda part: part.keys or [], attrgetter("key"), ALL_EXACT)
 """The rule that keys are equal only if their bytes are."""
 
 
@@ -129,6 +127,10 @@ class RecordDecoder:
         """Decode a column at a time. Return None if each record must be decoded by itself."""
         return None if (decoded := self._batch.columns(part)) is None else records_in(decoded)
 
+    def decoded_records(self, records: list[Record]) -> list[Record] | None:
+        """Like `decoded_batch`, for at least one record."""
+        return self._batch.records(records)
+
     def canonical_key(self, key: Any) -> bytes:
         """Return the canonical form of a key. Raise SerializationError unless it has the declared type."""
         if type(key) is self._plain_class:
@@ -156,6 +158,14 @@ class RecordDecoder:
     def _canonical(self, data: bytes | None, headers: Headers) -> bytes | None:
         if self._has_one_spelling or self._key_of is None:
             return data
+        if (
+            self._plain_class is int
+            and data
+            and data.isdigit()
+            and len(data) < 19
+            and not data.startswith(b"0")
+        ):
+            return data  # the usual integer key, which needs no decoding
         if self.may_block:
             check_may_block()
         try:
@@ -171,6 +181,31 @@ class RecordDecoder:
             return None
         except SerializationError:  # a custom serde need not accept what it returns
             return data
+
+
+class _DescribedKeyDecoder(RecordDecoder):
+    """A decoder that returns bytes, but compares keys by the type in a table's description, as compaction does."""
+
+    def __init__(self, cluster: ClusterClients, topic: str, formats: Formats, key: Encoding) -> None:
+        super().__init__(cluster, topic, formats)
+        self._name = "described", str(key), key.inexact_parts
+        self._identities_of = key_identities(key) or as_stored
+
+    @property
+    def spelling(self) -> Spelling:
+        return Spelling(self._name, lambda part: self._identities_of(part.keys or []), self.identify)
+
+    def _canonical(self, data: bytes | None, headers: Headers) -> bytes | None:
+        return self._identities_of([data])[0]
+
+
+def undeclared_decoder(
+    cluster: ClusterClients, topic: str, formats: Formats, key: Encoding | None
+) -> RecordDecoder:
+    """Return the decoder for the lookups of a handle without types. `key` is the table's declared key, if any."""
+    if key is None or key_identities(key) is None:
+        return RecordDecoder(cluster, topic, formats)
+    return _DescribedKeyDecoder(cluster, topic, formats, key)
 
 
 def _inexact_identities(codec: serde.Serde[Any]) -> Identities | None:

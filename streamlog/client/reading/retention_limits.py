@@ -1,16 +1,12 @@
 """The options that limit how long a topic's rows and tombstones last, cached for lookups."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import RemoteBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.backend import RemoteBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 ASSUMED_TOMBSTONE_RETENTION_MS: Final = 600_000
 """A cautious value for `delete.retention.ms` if the user may not read the topic's options."""
@@ -52,8 +48,8 @@ class RetentionLimits:
             cached = self._cached = version, now_ms + REFRESH_MS, self._read()
         return cached[2]
 
-    def expired_times(self, views: object = None) -> range:
-        """Return the timestamps of the rows that have expired. The range is empty if none can.
+    def expired_times(self, views: object = None, wall_ms: int | None = None) -> range:
+        """Return the timestamps of the rows that have expired, now or at `wall_ms`. The range is empty if none can.
 
         A lookup passes the topic's `views`. A shared directory returns the same object until anything is committed,
         which saves a check of the metadata that would double the time of the lookup.
@@ -64,7 +60,9 @@ class RetentionLimits:
         else:
             row_ms = self.current().row_ms
             self._views = views
-        return _NEVER if row_ms is None else range(self._clock.wall_ms() - row_ms)
+        if row_ms is None:
+            return _NEVER
+        return range((self._clock.wall_ms() if wall_ms is None else wall_ms) - row_ms)
 
     def _read(self) -> Limits:
         check_may_block()

@@ -4,21 +4,14 @@ Invariant: a caller gets the outcome of a request that began after its call. A r
 could miss the caller's own write, so the caller waits for the next one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Generic, TypeVar
 
 from streamlog.errors import StreamlogError
 from streamlog.errors.kept_errors import fresh_copy
-
-if TYPE_CHECKING:
-    from streamlog.runtime import Lock, Runtime
-
-T = TypeVar("T")
+lazy from streamlog.runtime import Lock, Runtime
 
 
-class _Round(Generic[T]):
+class _Round[T]:
     """One request. The first of its callers holds the lock while it sends it."""
 
     def __init__(self, lock: Lock) -> None:
@@ -26,7 +19,7 @@ class _Round(Generic[T]):
         self.outcome: tuple[int, T] | StreamlogError | None = None
 
 
-class SharedRequests(Generic[T]):
+class SharedRequests[T]:
     """Repeats one request, with at most one under way. Thread-safe."""
 
     def __init__(self, runtime: Runtime, request: Callable[[], T]) -> None:

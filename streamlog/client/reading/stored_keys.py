@@ -1,11 +1,6 @@
 """Read the keys of a topic, for a writer that is older than its declaration and must not spell them differently."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 def stored_keys(cluster: ClusterClients, topic: str) -> set[bytes | None]:

@@ -5,25 +5,21 @@ read to be sure that it has none. A process remembers the lowest and highest tim
 it has read for this, so that paging does not read the newer pages again, nor `last` a backfill of old records.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.client.reading.log_follower import LogFollower
-    from streamlog.columns import Columns
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.reading.log_follower import LogFollower
+lazy from streamlog.columns import Columns
+lazy from streamlog.core.replica.replica import ReplicaState
 
 BLOCK_OFFSETS = 1024
 """The size of a block. Tests lower it."""
 BLOCKS_PER_READ_MAX: Final = 256
-Bounds = tuple[int, int]
+type Bounds = tuple[int, int]
 """The lowest and the highest timestamp. A deletion can only narrow them."""
 _NO_RECORDS: Final = 2**63, -(2**63)
 _UNKNOWN: Final = -(2**63), 2**63

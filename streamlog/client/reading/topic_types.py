@@ -4,18 +4,15 @@ The newest records normally describe every column. Older ones are read for a col
 earlier release left blank, however far back it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cached_property, reduce
 from itertools import groupby, islice, takewhile
 from operator import attrgetter
 from sys import maxsize
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
-from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import AuthorizationError
 from streamlog.files.column_states import (
     BLANKS,
@@ -35,10 +32,9 @@ from streamlog.files.column_types import (
     types_of,
 )
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.cancellation import check_cancelled
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 SEARCHED_OFFSETS: Final = (8, 512, 16_384)
 """The number of offsets at the end of each partition that the first searches cover."""

@@ -3,16 +3,12 @@
 This only prevents movers from fencing each other repeatedly. The transactional id provides the safety.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.services.locks import NamedLock, named_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 SESSION_MS: Final = 6_000
 """The lowest session timeout that Kafka allows by default."""

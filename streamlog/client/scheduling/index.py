@@ -13,11 +13,10 @@ None of these checks depends on a clock. The store has these keys:
     CANCELLED + time of removal + offset     the key of a job that was cancelled
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
+lazy from collections.abc import Generator, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -45,12 +44,8 @@ from streamlog.errors import (
 )
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import ERROR, Logger, call_all
-
-if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
-
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 CANCELLED: Final = b"c"
 ENTRIES: Final = b"e"

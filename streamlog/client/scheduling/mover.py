@@ -7,11 +7,9 @@ only by reading committed records, so no job is moved twice. After any error the
 decides a commit whose outcome was unknown.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
@@ -25,13 +23,11 @@ from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import INFO, WARNING, Logger, Service
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.runtime import Lock
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.runtime import Lock
+lazy from streamlog.runtime.clock import Clock
 
 POLL_MS: Final = 100
 MARKER_POLL_MS: Final = 5

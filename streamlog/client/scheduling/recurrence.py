@@ -1,15 +1,16 @@
 """The times at which a periodic job is due."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, timedelta, tzinfo
 from itertools import islice
 from typing import Final
+lazy from zoneinfo import ZoneInfo
 
 import msgspec
+lazy from cronsim import CronSim, CronSimError
 
 from streamlog.client.groups.error_policy import reject_argument, seconds_of
+from streamlog.dates import datetime
 
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MICROSECOND: Final = timedelta(microseconds=1)
@@ -39,8 +40,6 @@ class Recurrence(msgspec.Struct, frozen=True, array_like=True):
         """
         if self.every_ms:
             return after_us + 1000 * self.every_ms - (after_us - anchor_us) % (1000 * self.every_ms)
-        from cronsim import CronSimError
-
         if (cron := ALIASES.get(self.cron.lower(), self.cron)).startswith("@"):
             reject_argument(
                 "cron", self.cron, f"an expression such as '0 3 * * *', or one of {', '.join(ALIASES)}"
@@ -61,8 +60,6 @@ def _matches_us(cron: str, start: datetime, zone: tzinfo) -> Iterator[int]:
 
     cronsim runs a fixed time once when the clocks change, but only with five fields, so seconds are added here.
     """
-    from cronsim import CronSim
-
     fields, seconds = cron.split(), {0}
     if len(fields) == 6:
         seconds = {match.second for match in islice(CronSim(f"{fields.pop(0)} * * * * *", EPOCH), 60)}
@@ -99,8 +96,6 @@ def microseconds_of(time: datetime) -> int:
 
 
 def _zone(name: str) -> tzinfo:
-    from zoneinfo import ZoneInfo
-
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
     except KeyError, ValueError, OSError:

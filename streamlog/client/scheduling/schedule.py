@@ -1,18 +1,18 @@
 """The scheduled jobs of a share group. `stored` describes their format, and `mover` how they are enqueued."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
+from datetime import timedelta, tzinfo
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
+lazy from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.broker.requests.atomic_batches import TableRead
+from streamlog.broker.requests.commits import TableRead
 from streamlog.client.cluster_core import backend_of, check_open, component_of, is_embedded, is_remote
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.handles import Handle
@@ -23,6 +23,7 @@ from streamlog.client.scheduling.recurrence import recurrence_of
 from streamlog.client.scheduling.stored import Job, Summary, decoded_job, key_of, new_id, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
 from streamlog.core.share.schedule_topic import schedule_name
+from streamlog.dates import datetime
 from streamlog.errors import (
     ClusterLockedError,
     ConfigError,
@@ -35,17 +36,10 @@ from streamlog.errors.kept_errors import fresh_copy
 from streamlog.pitfalls.clock_skew import check_due_time
 from streamlog.runtime import call_all
 from streamlog.runtime.hooks import forks
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from datetime import datetime, timedelta, tzinfo
-
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.record import Record
-
-ResultT = TypeVar("ResultT")
-EmptyT = TypeVar("EmptyT")
 PAUSE_MS_MAX: Final = 20
 QUERY_TIMEOUT_MS: Final = 60_000
 PAGE_JOBS: Final = 500
@@ -162,7 +156,9 @@ class Schedule:
         def read(index: Index) -> tuple[int | None, TableRead]:
             entry, checkpoint = index.entry(key), index.checkpoint
             epoch = settled_view_of(self._backend.partition(self._name, 0)).leader_epoch
-            condition = TableRead(self._name, checkpoint.topic_id, [(epoch, checkpoint.position)], [key])
+            condition = TableRead(
+                self._name, checkpoint.topic_id, 1, [(0, epoch, checkpoint.position)], [key]
+            )
             return entry.offset if entry.is_waiting else None, condition
 
         while (found := self._read(read, None)) is None:
@@ -289,7 +285,7 @@ class Schedule:
         return self._runtime.clock.monotonic_ms() + QUERY_TIMEOUT_MS
 
     @retried
-    def _read(self, read: Callable[[Index], ResultT], empty: EmptyT) -> ResultT | EmptyT:
+    def _read[ResultT, EmptyT](self, read: Callable[[Index], ResultT], empty: EmptyT) -> ResultT | EmptyT:
         """Query an index that has every earlier change. A read-only cluster cannot wait for a transaction."""
         return self._query(read, empty, self._deadline_ms(), sees_all=is_embedded(self._cluster))
 
@@ -312,7 +308,7 @@ class Schedule:
             if index is not None:
                 index.close()
 
-    def _query(
+    def _query[ResultT, EmptyT](
         self, read: Callable[[Index], ResultT], empty: EmptyT, deadline_ms: int, *, sees_all: bool
     ) -> ResultT | EmptyT:
         """Update an index and return `read(index)`, or `empty` if the schedule has no topic.

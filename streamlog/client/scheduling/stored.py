@@ -20,10 +20,8 @@ One transaction writes due jobs to their topics, their tombstones or progress, a
 topic rejects gets a later due time instead. Since only the mover writes tombstones, its summary can count them.
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -34,10 +32,8 @@ from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX as SCHEDULE_PRE
 from streamlog.core.kafka_types import is_storable
 from streamlog.core.share.schedule_topic import schedule_name as schedule_name
 from streamlog.errors import InvalidRecordError, RecordTooLargeError
-
-if TYPE_CHECKING:
-    from streamlog.config import TopicConfig
-    from streamlog.runtime import Runtime
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.runtime import Runtime
 
 RETRIES_SUFFIX: Final = " (retries)"
 """On Kafka, delayed retries are scheduled under the group's id with this suffix."""

@@ -11,10 +11,9 @@ transaction first claims its jobs, by writing their tombstones or progress. If a
 precedes the claims, it is aborted before anything is enqueued. A later record finds its job already enqueued.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -38,15 +37,11 @@ from streamlog.client.scheduling.stored import (
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.record import Headers, TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.scheduling.index import Checkpoint, Entry
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.config import TopicConfig
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.scheduling.index import Checkpoint, Entry
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.config import TopicConfig
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 LOGGER: Final = "streamlog.schedule"
 JOBS_MAX: Final = 1_000
@@ -67,7 +62,7 @@ _REJECTIONS: Final = (
 class DueJob(NamedTuple):
     """A job that was chosen for a transaction."""
 
-    entry: Entry
+    entry: "Entry"
     job: Job | None
     """The job to enqueue, or None if it is postponed or dropped."""
     claims: list[tuple[bytes, bytes | None]]

@@ -1,10 +1,8 @@
 """Validate and serialize new jobs, and write them to a schedule's topic."""
 
-from __future__ import annotations
-
 from collections import deque
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Mapping
 
 import msgspec
 
@@ -21,13 +19,10 @@ from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, Job
 from streamlog.client.serde import to_bytes
 from streamlog.client.services.cluster_clients import internal_producer
 from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
+from streamlog.dates import datetime
 from streamlog.errors import InvalidTopicError
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 PRODUCERS_MAX: Final = 8
 ENVELOPE_BYTES: Final = 1_024

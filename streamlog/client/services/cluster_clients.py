@@ -3,16 +3,15 @@
 Topics, groups, queues and their helpers name this class, because `Cluster` itself is built on them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
+lazy from pathlib import Path
 
 import msgspec
 
 from streamlog.client import signatures
-from streamlog.client.cluster_core import ClusterCore, without_handle
+from streamlog.client.cluster_core import ClusterCore, check_open, without_handle
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
@@ -20,21 +19,20 @@ from streamlog.client.services.open_clients import OpenConsumers, OpenProducers
 from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig, ProducerConfig
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from streamlog.broker.replication.network import Network
-    from streamlog.client.active_runs import ActiveRuns
-    from streamlog.client.admin import Admin, ClientFactory
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster.brokers import Brokers
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.state_store import StateStore
-    from streamlog.client.topic_metadata import PartitionedTopic
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.broker.replication.network import Network
+lazy from streamlog.client.active_runs import ActiveRuns
+lazy from streamlog.client.admin import Admin, ClientFactory
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster.brokers import Brokers
+lazy from streamlog.client.consuming.consumer import Consumer, consumer_handle
+lazy from streamlog.client.producing import write_hooks
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.producer import Producer, mark_internal
+lazy from streamlog.client.producing.tombstones import TombstoneCheck
+lazy from streamlog.client.record_serdes import RecordSerializer, bound_deserializer
+lazy from streamlog.client.state_store import StateStore, file_name
+lazy from streamlog.client.topic_metadata import PartitionedTopic
+lazy from streamlog.record import Record, TopicPartition
 
 
 class GroupProgress(Protocol):
@@ -89,26 +87,26 @@ class ClusterClients(ClusterCore):
     @property
     def network(self) -> Network:
         """The network between the brokers. Inject faults with its `partition`, `delay`, `drop` and `heal`."""
-        self._check_open()
+        check_open(self)
         return self._admin.network()
 
     @property
     def config(self) -> dict[str, str]:
         """The effective cluster-wide options, keyed by Kafka's dotted names."""
-        self._check_open()
+        check_open(self)
         return self._admin.config()
 
     @property
     @retried
     def groups(self) -> list[str]:
         """The sorted names of all consumer groups that have members or committed offsets."""
-        self._check_open()
+        check_open(self)
         return [name for name in self._admin.groups() if not name.startswith(SCHEDULE_PREFIX)]
 
     @property
     def share_groups(self) -> list[str]:
         """The sorted names of all share groups."""
-        self._check_open()
+        check_open(self)
         return self._admin.share_groups().names()
 
     def delete_topic(self, name: str | Handle) -> None:
@@ -120,7 +118,7 @@ class ClusterClients(ClusterCore):
         Raises:
             UnknownTopicOrPartitionError: The topic does not exist.
         """
-        self._check_open()
+        check_open(self)
         self._backend.delete_topic(name_of(name))
 
     @typed_as(signatures.producer)
@@ -146,21 +144,23 @@ class ClusterClients(ClusterCore):
         """
         return self._make_producer(self._clients.producer_config.from_options(options, config))
 
-    def _make_producer(self, config: ProducerConfig, loop: CallersLoop | None = None) -> Producer:
-        """Create a producer from parsed options. `loop` is the caller's event loop, which must not block."""
-        from streamlog.client.producing import write_hooks
-        from streamlog.client.producing.producer import Producer  # lazy: speeds up programs that only read
-        from streamlog.client.producing.tombstones import TombstoneCheck
-        from streamlog.client.record_serdes import RecordSerializer
+    def _make_producer(
+        self, config: ProducerConfig, loop: CallersLoop | None = None, *, defers_fencing: bool = False
+    ) -> Producer:
+        """Create a producer from parsed options.
 
-        self._check_open()
+        Args:
+            loop: The caller's event loop, which must not block.
+            defers_fencing: Whether to acquire the transactional ID only for the first transaction, as in a loop.
+        """
+        check_open(self)
         serializer = RecordSerializer(
             config.key_serializer,
             config.value_serializer,
             without_handle(self),
             bytes_max=config.max_request_size,
         )
-        backend = self._clients.producer(config, loop)
+        backend = self._clients.producer(config, loop, defers_fencing)
         lifeline = Lifeline()
         tombstones = TombstoneCheck(without_handle(self), self._admin, config.partitioner)
         kind = getattr(write_hooks.observer, "producer_class", Producer)
@@ -189,19 +189,15 @@ class ClusterClients(ClusterCore):
         Raises:
             ConfigError: An option is unknown or has an invalid value.
         """
-        self._check_open()
+        check_open(self)
         return self._make_consumer(self._clients.consumer_config.from_options(options, config))
 
     def _make_consumer(self, config: ConsumerConfig) -> Consumer:
-        from streamlog.client.consuming.consumer import consumer_handle
-
-        self._check_open()
+        check_open(self)
         lifeline = Lifeline()
         given = {name: getattr(config, name) for name in ("key_deserializer", "value_deserializer")}
         detached = {name: lifeline.function(name, function) for name, function in given.items()}
         if any(function is not None for function in given.values()):
-            from streamlog.client.record_serdes import bound_deserializer  # not needed to read bytes
-
             detached = {name: bound_deserializer(spec, name, self) for name, spec in detached.items()}
         consumer = self._clients.consumer(msgspec.structs.replace(config, **detached), self._consumers.remove)
         handle = consumer_handle(consumer, msgspec.structs.replace(consumer.config, **given), lifeline, self)
@@ -231,9 +227,7 @@ class ClusterClients(ClusterCore):
                 store.write([(b"a", b"1"), (b"b", b"2")])
             ```
         """
-        from streamlog.client.state_store import StateStore, file_name
-
-        self._check_open()
+        check_open(self)
         location = os.path.join(
             self._admin.streams_path() if directory is None else directory, file_name(name)
         )
@@ -272,13 +266,15 @@ def fetched_records(cluster: ClusterClients) -> Iterator[Record]:
 
 def internal_producer(cluster: ClusterClients, *config: Any, **options: Any) -> Producer:
     """Create a producer like `cluster.producer`, for the records that streamlog itself sends."""
-    from streamlog.client.producing.producer import mark_internal
-
     return mark_internal(cluster.producer(*config, **options))
 
 
 def processing_producer(
-    cluster: ClusterClients, config: Mapping[str, Any] | None = None, **options: Any
+    cluster: ClusterClients,
+    config: Mapping[str, Any] | None = None,
+    *,
+    defers_fencing: bool = False,
+    **options: Any,
 ) -> Producer:
     """Create a producer for a worker that runs handlers.
 
@@ -288,4 +284,5 @@ def processing_producer(
     name, own_name = options.get("transactional_id"), cluster._backend.own_name
     if name is not None and own_name:
         options["transactional_id"] = f"{name}-{own_name}"
-    return internal_producer(cluster, config, **options)
+    parsed = cluster._clients.producer_config.from_options(options, config)
+    return mark_internal(cluster._make_producer(parsed, defers_fencing=defers_fencing))

@@ -6,25 +6,24 @@ decides every conflict, and its claims order the calls of different processes.
 Invariants:
  1. A call is in at most one line, that of a row which another writer has changed. Other rows never make it wait.
  2. A call that stays first for too long is removed, so a function that hangs cannot block the others.
+ 3. A call is woken when it becomes second, to time the first, and when it becomes first. Its own timeout grows with
+    its position, so the wake-ups of a burst grow linearly.
 """
 
-from __future__ import annotations
-
-from bisect import insort
+from bisect import bisect_left, insort
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import runtime_of
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.runtime import Waiter
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.core.replica.key_claims import Ticket
+lazy from streamlog.runtime import Waiter
 
 PATIENCE_MS: Final = 1_000
 """The time for which a call may stay first, in addition to the time that the waiting call's own function needs."""
-Row = tuple[str, bytes | None]
+type Row = tuple[str, bytes | None]
 """A topic and a canonical key, or None for the whole table."""
+_TICKET: Final = attrgetter("_ticket")
 
 
 class Lines:
@@ -49,7 +48,7 @@ class Place:
     has_left = False
 
     def __init__(self, waiter: Waiter) -> None:
-        self._waiter = waiter
+        self.waiter = waiter
 
     def join(self, lines: Lines, ticket: Ticket, changed: list[Row]) -> None:
         """Move to the longest line among those of the rows that have caused a conflict."""
@@ -59,20 +58,22 @@ class Place:
             if row != self._row and not self.has_left:
                 self._remove()
                 self._first_since_ms = lines.now_ms()
-                insort(lines.places.setdefault(row, []), self, key=attrgetter("_ticket"))
+                insort(lines.places.setdefault(row, []), self, key=_TICKET)
                 self._row = row
 
-    def wait(self, call_ms: int) -> bool:
-        """Return False if the call may try again. Otherwise wait for a while, and return True."""
+    def wait(self, call_ms: int, left_ms: int) -> bool:
+        """Return False if the call may try again. Otherwise wait for up to `left_ms`, and return True."""
         if self._row is None:
             return False
         with self._lines.lock:
-            first = self._lines.places.get(self._row, [self])[0]
+            places = self._lines.places.get(self._row, [self])
+            first = places[0]
             if first is self:
                 return False
+            position = max(1, bisect_left(places, self._ticket, key=_TICKET))
             if self._lines.now_ms() - first._first_since_ms >= PATIENCE_MS + call_ms:
                 first._remove()
-        self._waiter.wait(PATIENCE_MS + call_ms)
+        self.waiter.wait(min(position * (PATIENCE_MS + call_ms), left_ms))
         return True
 
     def leave(self) -> None:
@@ -87,10 +88,11 @@ class Place:
         if row is None:
             return
         places = self._lines.places[row]
-        was_first = places[0] is self
-        places.remove(self)
+        position = places.index(self)
+        del places[position]
         if not places:
             del self._lines.places[row]
-        elif was_first:
+        elif position == 0:
             places[0]._first_since_ms = self._lines.now_ms()
-            places[0]._waiter.set()
+        for place in places[position:2]:
+            place.waiter.set()

@@ -5,19 +5,15 @@ garbage-collected earlier must leave its group immediately. It cannot commit at 
 application may still be processing the records of its last poll, so its positions are kept here.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.group_offsets import GroupOffsets
-    from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.runtime.hooks.pollers import Poller
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.consuming.consumer import Consumer, engine_of
+lazy from streamlog.client.groups.group_offsets import GroupOffsets
+lazy from streamlog.record import OffsetAndMetadata, TopicPartition
+lazy from streamlog.runtime.hooks.pollers import Poller
 
 
 class _Origin(NamedTuple):
@@ -30,9 +26,9 @@ class _Origin(NamedTuple):
 class _Deferred(NamedTuple):
     """A position, and the caller that has polled the records before it."""
 
-    position: OffsetAndMetadata
+    position: "OffsetAndMetadata"
     origin: _Origin
-    poller: Poller | None
+    poller: "Poller | None"
 
 
 class DeferredCommits:
@@ -44,9 +40,6 @@ class DeferredCommits:
 
     def add(self, consumer: Consumer) -> None:
         """Keep the positions that closing `consumer` would commit. Call this before it leaves its group."""
-        from streamlog.client.consuming.consumer import engine_of
-        from streamlog.client.groups.group_offsets import GroupOffsets
-
         group_id, positions = consumer.config.group_id, engine_of(consumer).commits.pending_auto_commit()
         if group_id is None or not positions:
             return

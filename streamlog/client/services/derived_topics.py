@@ -13,10 +13,9 @@ Reading the options of an input or a broker needs the DescribeConfigs permission
 are left out of these rules.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable, Mapping
 
 from streamlog import pitfalls
 from streamlog.client.cluster_core import backend_of, is_remote
@@ -30,11 +29,7 @@ from streamlog.errors import (
     TopicAuthorizationError,
 )
 from streamlog.runtime import INFO, WARNING, Logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 LOGGER: Final = "streamlog.topics"
 REPLICAS_WITHOUT_INPUTS: Final = 3
@@ -46,9 +41,12 @@ TIMESTAMP_LIMITS: Final = ("message.timestamp.before.max.ms", "message.timestamp
 _OLD_TIMESTAMP_LIMIT: Final = "message.timestamp.difference.max.ms"
 """The option that the other two replace. Kafka 3.6 added them, and Kafka 4.0 removed this one."""
 
-EVENT_TIME: Final = {"message.timestamp.type": "CreateTime", **dict.fromkeys(TIMESTAMP_LIMITS, UNLIMITED_MS)}
+EVENT_TIME: Final[dict[str, str]] = {
+    "message.timestamp.type": "CreateTime",
+    **dict.fromkeys(TIMESTAMP_LIMITS, UNLIMITED_MS),
+}
 """The options of a topic that must store every record with the timestamp that its producer set."""
-COMPACTED: Final = {"cleanup.policy": "compact"}
+COMPACTED: Final[dict[str, str]] = {"cleanup.policy": "compact"}
 
 
 def readable_config(cluster: ClusterClients, topic: str) -> dict[str, str]:

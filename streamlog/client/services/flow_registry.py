@@ -2,15 +2,13 @@
 
 The descriptions serve `Cluster.flow`, the warnings of `resend`, and the cleaner (`core.table_holds`).
 A component runs even if it cannot write its description, for
-example because its user may not create the topic. `descriptions`, `offset_history` and `sink_positions` keep their
-records in the same topic.
+example because its user may not create the topic. `descriptions`, `offset_history`, `sink_positions` and
+`missed_tombstones` keep their records in the same topic.
 """
-
-from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -23,13 +21,11 @@ from streamlog.core.cluster.cluster_image import (
     INTERNAL_FACTOR_MAX,
     SHARE_STATE_TOPIC,
 )
-from streamlog.core.cluster.reassignment import FLOW_OPTIONS
 from streamlog.errors import ConfigError, PolicyViolationError, StreamlogError
 from streamlog.errors.redacting import without_passwords
 from streamlog.runtime import INFO, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.cluster.reassignment import FLOW_OPTIONS
 
 TIMEOUT_MS: Final = 2_000
 

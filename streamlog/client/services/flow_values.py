@@ -1,11 +1,9 @@
 """A cluster's copy of the topic of `flow_registry`, so that each lookup reads only the new records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.client.cluster_core import backend_of, component_of
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, FAILING_OVER, retry
@@ -13,11 +11,9 @@ from streamlog.client.stored_ends import wait_for_stored_ends
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import LeaderNotAvailableError
 from streamlog.storage.records import read_records
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import LogBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.record import Record
+lazy from streamlog.client.backend import LogBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.record import Record
 
 RECORDS_MAX: Final = 2**31 - 1
 type Values = dict[bytes | None, bytes | None]

@@ -3,10 +3,8 @@
 This module names `Cluster`, so the modules below that class import their accessors from its two bases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from streamlog.client.cluster_core import (
     AsyncCore,
@@ -28,19 +26,17 @@ from streamlog.client.services.cluster_clients import (
     processing_producer,
     runs_of,
 )
-from streamlog.client.services.topic_options import topic_overrides
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.events.event_store import EventStore
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.groups.processing import ProcessRun
-    from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.queues.share_group import ShareGroup
-    from streamlog.client.topics.topic import Topic
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.events.event_store import EventStore
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.groups.processing import ProcessRun
+lazy from streamlog.client.producing.awaiting import CallersLoop
+lazy from streamlog.client.producing.producer import Producer, detach_after_fork, survives_fork
+lazy from streamlog.client.queues.share_group import ShareGroup
+lazy from streamlog.client.services.topic_options import topic_overrides
+lazy from streamlog.client.topics.topic import Topic
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 __all__ = [
     "AsyncCluster",
@@ -117,8 +113,6 @@ def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
     kept: list[list[Producer]] = []
     producers = cluster._producers
     for producer in producers:
-        from streamlog.client.producing.producer import detach_after_fork, survives_fork
-
         both = [producer, *filter(None, [producers.handle_of(producer)])]
         for handle in both:
             detach_after_fork(handle)

@@ -9,14 +9,12 @@ the size limit. They never make a letter too large.
 Letters are kept until the user deletes them, unless the user has set a retention limit on their topic.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -38,10 +36,8 @@ from streamlog.errors.redacting import without_passwords
 from streamlog.errors.tracebacks import shortened, stored_traceback
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import new_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 PREFIX: Final = "__connect.errors."
 STREAMS_PREFIX: Final = "__streams.errors."
@@ -156,15 +152,12 @@ def _keep_letters(cluster: ClusterClients, topic: str) -> None:
 
 def expires_by_time(cluster: ClusterClients, topic: str) -> bool:
     """Return whether retention may delete a topic's records because of their timestamps."""
-    return _expires(readable_config(cluster, topic))
-
-
-def _expires(config: Mapping[str, str]) -> bool:
+    config = readable_config(cluster, topic)
     return config.get("retention.ms") != "-1" and "delete" in config.get("cleanup.policy", "delete")
 
 
 class LetterTopic:
-    """An existing dead-letter topic, which decides the timestamps and the size of its letters."""
+    """An existing dead-letter topic, which decides the size of its letters."""
 
     def __init__(self, cluster: ClusterClients, topic: str, prefix: str = PREFIX) -> None:
         self.topic = topic
@@ -172,7 +165,6 @@ class LetterTopic:
         self._bytes_max = MESSAGE_BYTES_DEFAULT
         self._cluster = cluster
         self._topic_id = ""
-        self._expires = False
         self._next_check_ms: int | None = None
 
     def _check_topic(self) -> None:
@@ -189,7 +181,6 @@ class LetterTopic:
         elif not is_due:
             return
         config = readable_config(cluster, self.topic)
-        self._expires = _expires(config)
         self._bytes_max = min(int(config.get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT)), RECORD_BYTES_MAX)
         self._next_check_ms = now_ms + CHECK_INTERVAL_MS
 
@@ -201,8 +192,8 @@ class LetterTopic:
     def dated(self, original: Record, about: Headers, error: Exception, attempts: int) -> Record:
         """Return the letter for a stored record, with the error headers `about` and the details.
 
-        It has the record's timestamp. If the topic has a retention time, that would delete the letter of an old
-        record immediately. It then gets the current time, and the record's timestamp goes into a header.
+        It has the current time, because a retention would delete the letter of an old record immediately. The
+        record's timestamp goes into a header.
         """
         self._check_topic()
         original = original_of(original)
@@ -214,12 +205,9 @@ class LetterTopic:
             (self._prefix + "time", b"%d" % now_ms),
             (self._prefix + _TRACEBACK_NAMES[self._prefix], stored_traceback(error)),
         )
-        if timestamp != NO_TIMESTAMP and self._expires:
+        if timestamp != NO_TIMESTAMP:
             headers += ((PREFIX + "timestamp", b"%d" % timestamp),)
-            timestamp = now_ms
-        letter = Record(
-            self.topic, timestamp=timestamp, key=original.key, value=original.value, headers=headers
-        )
+        letter = Record(self.topic, timestamp=now_ms, key=original.key, value=original.value, headers=headers)
         return fitted(letter, self._bytes_max)
 
 

@@ -5,21 +5,18 @@ holder dies, so there are no timeouts. The files are never deleted, because a pr
 file while another locks its successor.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from hashlib import blake2b
 
 from streamlog.client.cluster_core import backend_of, check_open
 from streamlog.errors import UnsupportedOperationError
 from streamlog.storage.directory import LOCKS, ClusterDirectory
 from streamlog.storage.file_locks import FileLock, is_locked
 from streamlog.storage.ownership import Owner, parse_owner, read_text, write_owner
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.cluster_core import ClusterCore
 
 POLL_MS_MAX: Final = 32
 NAME_LENGTH_MAX: Final = 48
@@ -96,8 +93,6 @@ def _path(location: str, name: str) -> str:
     encoded = name.encode("utf-8", "surrogatepass")
     escaped = "".join(chr(byte) if byte in _PLAIN else f"%{byte:02x}" for byte in encoded)
     if len(escaped) > NAME_LENGTH_MAX:
-        from hashlib import blake2b
-
         suffix = f".{blake2b(encoded, digest_size=10).hexdigest()}"
         escaped = escaped[: NAME_LENGTH_MAX - len(suffix)] + suffix
     return os.path.join(location, LOCKS, f"{escaped}.lock")

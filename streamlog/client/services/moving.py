@@ -4,15 +4,11 @@ A copy of a topic has another ID, and may have other offsets. The mirror knows h
 and each part knows where its own formats contain them (`StoredState`).
 """
 
-from __future__ import annotations
+from typing import Final, NamedTuple, Protocol
+lazy from collections.abc import Iterable, Mapping
 
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import OffsetAndMetadata, Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import OffsetAndMetadata, Record
 
 MIRROR_PREFIX: Final = "__streamlog_mirror_"
 """With the source's cluster ID, the name of the topic in which a target keeps a mirror's positions."""
@@ -21,7 +17,7 @@ MIRROR_PREFIX: Final = "__streamlog_mirror_"
 class Translation(Protocol):
     """The copies of a source's topics, which are identified by their ID in the source."""
 
-    source: Cluster
+    source: "Cluster"
 
     def topic_id(self, topic_id: str) -> str:
         """Return the ID of a topic's copy. The ID of a topic without a copy is returned unchanged."""
@@ -43,7 +39,7 @@ class StateEntry(NamedTuple):
     """The source's ID of the mirrored topic that the entry moves with."""
     key: bytes
     value: bytes
-    original: Record | None = None
+    original: "Record | None" = None
     """The untranslated record, if it is also copied as it is."""
 
 

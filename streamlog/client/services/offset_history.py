@@ -5,10 +5,8 @@ new, and would deliver its input again. So a copy of its offsets is kept in the 
 `flow_registry`. The copy may be a few minutes old. It is therefore only evidence, and never a place to resume.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,9 +17,7 @@ from streamlog.config.cluster_config import OFFSETS_KEPT_MINUTES
 from streamlog.errors import AuthorizationError, NoOffsetForPartitionError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 SAVE_INTERVAL_MS: Final = 600_000
 

@@ -5,33 +5,28 @@ client's state (see `client.lifeline`). A client is dropped when its handle is g
 background thread then closes it. The finalizer cannot close it, because it may run while any lock is held.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final
+lazy import warnings
 
 from streamlog.client.active_runs import ActiveRuns
 from streamlog.client.services.deferred_commits import DeferredCommits
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime, call_all
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.consuming.engine import ConsumerEngine
-    from streamlog.client.lifeline import Lifeline
-    from streamlog.client.producing.producer import Producer
-
-ClientT = TypeVar("ClientT")
+lazy from streamlog.client.backend import Backend
+lazy from streamlog.client.consuming.consumer import Consumer, engine_of
+lazy from streamlog.client.consuming.engine import ConsumerEngine
+lazy from streamlog.client.lifeline import Lifeline
+lazy from streamlog.client.producing.producer import Producer
 
 DROPPED_REMEMBERED_MAX: Final = 100
 
 
-class OpenClients(Generic[ClientT]):
+class OpenClients[ClientT]:
     """The open clients of one kind. Iterating yields the cluster's objects, not the application's handles."""
 
     def __init__(self, backend: Backend) -> None:
@@ -120,13 +115,9 @@ class OpenConsumers(OpenClients["Consumer"]):
     @staticmethod
     def engine_of(client: Consumer) -> ConsumerEngine:
         """Return a consumer's engine. The import is lazy, so that a program without consumers does not load them."""
-        from streamlog.client.consuming.consumer import engine_of
-
         return engine_of(client)
 
     def _drop(self, client: Consumer) -> None:
-        import warnings
-
         description, engine = repr(client), self.engine_of(client)
         engine.is_dropped = True
         if engine.is_internal:

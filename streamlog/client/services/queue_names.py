@@ -1,22 +1,18 @@
 """List the share groups of a cluster with a time limit, because a request to a broker that is down can block."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zlib import crc32
 
 from streamlog.client.cluster_core import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import GroupIdNotFoundError, StreamlogError, StreamlogTimeoutError
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.runtime import Waiter
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.runtime import Waiter
 
 NAMES_TIMEOUT_MS: Final = 5_000
 DEAD_LETTERS: Final = "errors.deadletterqueue.topic.name"

@@ -4,21 +4,16 @@ A share group keeps every topic, so its own state cannot show that one has moved
 that queue's workers need to know. The omitted topics are stored in the flow topic, and most queues have none.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable
 
 from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 KEY_PREFIX: Final = "omitted-topics:"
 """It is followed by the queue's name. The value has the topics, separated by spaces."""

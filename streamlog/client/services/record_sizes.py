@@ -5,22 +5,22 @@ set the options of such a producer. So it accepts every record, and the error fo
 topic's `max.message.bytes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.cluster_core import is_remote
-from streamlog.client.producing.checks import check_size
-from streamlog.client.producing.failures import rejection_of
-from streamlog.client.services.derived_topics import MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, readable_config
 from streamlog.config import ProducerConfig
 from streamlog.errors import RecordTooLargeError, StreamlogError
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.producing.checks import check_size
+lazy from streamlog.client.producing.failures import rejection_of
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.derived_topics import (
+    MESSAGE_BYTES,
+    MESSAGE_BYTES_DEFAULT,
+    readable_config,
+)
 
 RECORD_BYTES_MAX: Final = 100_000_000
 """Apache Kafka closes a connection for a larger request by default, and readers decompress little more."""

@@ -1,13 +1,9 @@
 """Find out whether a cluster has a schema registry, without loading its implementation."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cluster_core import backend_of, is_remote
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.cluster_core import ClusterCore
 
 TOPIC: Final = "_schemas"
 

@@ -1,16 +1,33 @@
-"""The SQL support for readers of topics. SQL is a higher layer, so it is imported by name on first use."""
-
-from __future__ import annotations
+"""The SQL support for readers of topics."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
-    from streamlog.record import Record
+lazy from msgspec import Raw
+
+lazy from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.record import Record
+lazy from streamlog.sql.exports import Export
 
 CATALOGUE: Final = "_sql"
-EXPORTS: Final = "streamlog.sql.exports"
+
+
+class ViewKeys(Protocol):
+    """The columns that a view stores in its record keys, such as those of its GROUP BY."""
+
+    names: list[str]
+    order: tuple[str, ...]
+    """The names of all the view's columns."""
+    has_windows: bool
+
+    def fields(self, keys: Sequence[bytes | None]) -> list[dict[str, Raw]]:
+        """Return the JSON values of the columns for each stored key."""
+
+    def windows(self, keys: Sequence[bytes | None]) -> list[tuple[int | None, ...]]:
+        """Return the start and the end of each stored key's window, in milliseconds."""
+
+    def with_types(self, record: Record) -> Record:
+        """Add the types of the columns to a record whose value has been given their fields."""
 
 
 class SqlExport(Protocol):
@@ -22,11 +39,20 @@ class SqlExport(Protocol):
     def catch_up(self) -> None:
         """Block until the queries have processed their existing input. Warn of those that cannot."""
 
-    def check_queries(self) -> None:
-        """Warn of queries that have unprocessed input and that no process runs. This writes nothing."""
+    def start_stopped_queries(self) -> None:
+        """Let the queries that no process runs catch up, and keep them running. Warn of those that stay behind."""
+
+    def needs_catch_up(self) -> bool:
+        """Return whether a writable cluster could bring a stopped query up to date. This writes nothing."""
 
     def has_table(self) -> bool:
         """Return whether SQL declares one of the topics as a table."""
+
+    def view_keys(self, topic: str) -> ViewKeys | None:
+        """Return the key columns of the view that fills a topic, if it has any."""
+
+    def check_header(self, path: str, data: bytes | None, keys: Sequence[str]) -> None:
+        """Apply `files.declared_input.check_columns` to the streams and tables that list the columns of a topic."""
 
     def with_types(self, records: list[Record]) -> list[Record]:
         """Add the declared column types to records, in a header of `files.column_types`."""
@@ -36,7 +62,4 @@ def sql_export(cluster: ClusterCore, topics: Sequence[str]) -> SqlExport | None:
     """Return the SQL support for reading topics, or None without importing SQL if there is no catalogue."""
     if CATALOGUE not in cluster.topics:
         return None
-    from importlib import import_module
-
-    export: SqlExport = import_module(EXPORTS).Export(cluster, topics)
-    return export
+    return Export(cast(Any, cluster), topics)

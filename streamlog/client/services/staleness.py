@@ -1,11 +1,9 @@
 """Checks for code that keeps using a directory or topics: are they still those that it began with?"""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.client.cluster_core import backend_of, is_reader, is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -13,10 +11,8 @@ from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.runtime.clock import SystemClock
 from streamlog.storage.directory import ClusterDirectory
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import ReaderBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.backend import ReaderBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 __all__ = [
     "CHECK_SECONDS",

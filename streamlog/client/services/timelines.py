@@ -1,14 +1,8 @@
 """The offsets at which the partitions of a restored directory branch off from their originals."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.cluster_core import backend_of, is_remote
 from streamlog.storage.timelines import read_timelines
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster_core import ClusterCore
+lazy from streamlog.client.cluster_core import ClusterCore
 
 
 class Timelines:

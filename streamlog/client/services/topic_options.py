@@ -1,17 +1,13 @@
 """Validate topic options and convert them to their stored form: string values keyed by Kafka's names."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Literal, overload
+from typing import Any, Final, Literal, overload
 
 from streamlog.config import TopicConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS, TOPIC_DEFAULTS
 from streamlog.core.cluster.topic_changes import EVENT_STORE, INDEX
 from streamlog.errors import ConfigError, InvalidReplicationFactorError
-
-if TYPE_CHECKING:
-    from streamlog.client.backend import Backend
+lazy from streamlog.client.backend import Backend
 
 RETENTION_OPTIONS: Final = {
     name.replace("_", "."): default.replace("_", ".")

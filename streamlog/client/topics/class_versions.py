@@ -1,9 +1,7 @@
 """The fields of a table's rows that only its other declarations know, and that `update` and `process` keep."""
 
-from __future__ import annotations
-
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,16 +12,14 @@ from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.runtime.nonblocking import check_may_block
 from streamlog.values.accepted_types import Types
-from streamlog.values.foreign_fields import may_drop_fields, with_foreign_fields
-
-if TYPE_CHECKING:
-    from streamlog.client.handles import Formats
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.values.descriptions import Encoding
+from streamlog.values.foreign_fields import may_drop_fields, may_know_more, with_foreign_fields
+lazy from streamlog.client.handles import Formats
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.values.descriptions import Encoding
 
 
 class _Others(NamedTuple):
-    """The value types of a topic's other declarations."""
+    """The value types of a topic's other declarations that may have other fields."""
 
     every: list[Types]
     later: list[Types]
@@ -45,14 +41,17 @@ class ClassVersions:
 
     def merged(self, old: bytes, new: bytes, *, only_later: bool = False) -> bytes:
         """Return a new value with the fields of the old one that other declarations know, and this one does not."""
-        others = self._others(old, new)
+        if b"{" not in old or self._own.format != "json" or not may_drop_fields(old, new):
+            return new
+        others = self._others()
         chosen = others.later if only_later else others.every
         return with_foreign_fields(old, new, self._own.types, chosen) if chosen else new
 
-    def _others(self, old: bytes, new: bytes) -> _Others:
-        """Return the other declarations, or none if the two values show that they cannot matter."""
-        if b"{" not in old or self._own.format != "json" or not may_drop_fields(old, new):
-            return _Others([], [])
+    def has_others(self) -> bool:
+        """Return whether `merged` can change a value. This is faster than calling it for many rows."""
+        return self._own.format == "json" and bool(self._others().every)
+
+    def _others(self) -> _Others:
         check_may_block()
         try:
             version = self._descriptions.views()
@@ -72,7 +71,7 @@ class ClassVersions:
         for encoding in declared:
             if msgspec.json.encode(encoding) == own:
                 others.later.clear()
-            else:
+            elif may_know_more(encoding.types, self._own.types):
                 others.every.append(encoding.types)
                 others.later.append(encoding.types)
         return others

@@ -1,23 +1,19 @@
 """Let a lookup on Apache Kafka wait for the writes of its own process, which an open transaction can hide."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.groups.row_claims import pause
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import Record
+lazy from streamlog.client.backend import RemoteBackend
+lazy from streamlog.client.reading.record_decoder import Spelling
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.replica.replica import ReplicaState
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import RemoteBackend
-    from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.replica.replica import ReplicaState
-
-_Writes = dict[tuple[int, int], bytes | None]
+type _Writes = dict[tuple[int, int], bytes | None]
 """The key at each partition and offset. None represents any key."""
 
 

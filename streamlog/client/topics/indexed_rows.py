@@ -1,32 +1,26 @@
 """Look up the rows of a table with `index=true`. The results are those of a `TableReplica`, but no rows are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster_core import runtime_of
-from streamlog.client.groups.row_claims import ticket_of
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import duplicates_among
 from streamlog.client.reading.indexed_keys import IndexedKeys, search_for
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower
 from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged
-from streamlog.client.topics.stored_rows import Check, Found, StoredRows
+from streamlog.client.topics.stored_rows import Check, EarlierRows, Found, StoredRows
 from streamlog.columns import Columns, columns_of
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.storage.key_finding import KeyFinder, KeySearch
+lazy from streamlog.client.reading.record_decoder import Spelling
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.storage.key_finding import KeyFinder, KeySearch
 
 CHECKS_MAX: Final = 16
 """The number of checks whose progress is remembered."""
@@ -44,7 +38,7 @@ class _Checked(NamedTuple):
     """The part of a topic that a check has accepted. `progress` is None once it has failed."""
 
     topic_id: str
-    views: Sequence[ReplicaState]
+    views: "Sequence[ReplicaState]"
     progress: CommittedRecords | None
 
 
@@ -64,13 +58,14 @@ class IndexedRows:
         keys: Collection[bytes | None],
         spelling: Spelling,
         check: Check | None,
-        update: tuple[bytes, Ticket] | None,
+        update: bytes | None,
+        earlier: EarlierRows | None,
     ) -> Found:
         """Implement `TableReplica.find`, for a check that `passes`. Raises one of `indexed_keys.UNUSABLE`."""
         assert spelling.forms is not None
         search = search_for(keys, spelling.forms)
         is_query = check is not None or None in keys
-        topic_id, views = self._follower.views()
+        topic_id, views = self._follower.views() if earlier is None else (earlier.topic_id, earlier.views)
         searched_views, records, undecided = list(views), list[Record](), list[Record]()
         is_regular = True
         widest = search_for(keys, spelling.forms, with_keyless=True) if is_query else search
@@ -79,24 +74,42 @@ class IndexedRows:
             if number in empty:
                 continue
             searched_views[number], hits = self._hits(
-                topic_id, number, view.high_watermark, search, is_query, update is not None
+                topic_id,
+                number,
+                view.high_watermark,
+                search,
+                is_query,
+                update is not None,
+                earlier is not None,
             )
             records += hits.records
             undecided += hits.undecided
             is_regular = is_regular and not hits.has_keyless_records
         # Otherwise keep the object, by which callers recognize an unchanged topic.
-        if searched_views != views:
+        if searched_views != views and earlier is None:
             views = searched_views
-        is_undecided = update is not None and _must_wait(undecided, *update, spelling)
+        is_undecided = update is not None and update in map(spelling.identify, undecided)
         return Found(self._rows_among(records, keys, spelling), views, is_regular, topic_id, is_undecided)
 
     def _hits(
-        self, topic_id: str, number: int, end_offset: int, search: KeySearch, is_query: bool, is_update: bool
+        self,
+        topic_id: str,
+        number: int,
+        end_offset: int,
+        search: KeySearch,
+        is_query: bool,
+        is_update: bool,
+        is_exact: bool,
     ) -> tuple[ReplicaState, _Hits]:
-        """Search one partition, and repeat that for as long as it finds resent copies, which are not rows."""
+        """Search one partition, and repeat that for as long as it finds resent copies, which are not rows.
+
+        The search includes the records after `end_offset`, unless `is_exact`.
+        """
         copies: set[int] = set()
 
         def read(finder: KeyFinder) -> _Hits:
+            if is_exact:
+                finder.stop_at(end_offset)
             records = finder.latest(search, copies)
             if is_query and len(records) > 1:  # a query returns its rows in the order of their first records
                 records += finder.earliest([record.key for record in records], copies)
@@ -160,9 +173,3 @@ def _has_diverged(checked: _Checked, topic_id: str, views: Sequence[ReplicaState
         )
         for old, new in zip(checked.views, views, strict=False)
     )
-
-
-def _must_wait(undecided: list[Record], key: bytes, ticket: Ticket, spelling: Spelling) -> bool:
-    """Return whether an update must wait for a record of an open transaction, as `CommittedRecords` decides it."""
-    claims = [ticket_of(record.headers) for record in undecided if spelling.identify(record) == key]
-    return any(claim is None or claim < ticket for claim in claims)

@@ -4,34 +4,31 @@
 
 A rival is another writer's record between those two that is not aborted, and whose value is not the one that was
 read. Nothing can be added to that range once the write is in the log, so a transaction can check it before it commits.
+A `Commit` is checked as if its write were at the end of the log, and the broker checks the records after that.
 The log is read only if the partition has gained records that are not the caller's.
 """
-
-from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from msgspec import Struct
 
+from streamlog.broker.requests.commits import TableRead
 from streamlog.client.cluster_core import backend_of, runtime_of
-from streamlog.client.groups.row_claims import WAIT_MS, ticket_of, wait_until
+from streamlog.client.groups.row_claims import WAIT_MS, wait_until
 from streamlog.client.reading.decided_offsets import DecidedOffsets, joined_ranges
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
 from streamlog.client.topics.table_replica import replica_of
+lazy from streamlog.client.backend import RemoteBackend
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topics.stored_rows import Found
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from streamlog.client.backend import RemoteBackend
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topics.stored_rows import Found
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
-
-Progress = dict[tuple[str, int], DecidedOffsets]
+type Progress = dict[tuple[str, int], DecidedOffsets]
 """By topic ID and partition, what a caller's earlier checks have learned about open transactions."""
 
 
@@ -40,14 +37,14 @@ class RowRead(Struct, gc=False):
 
     key: bytes
     value: bytes | None
-    found: Found
+    found: "Found"
 
 
 class Change(Struct):
     """A row that was read, and its last write."""
 
     read: RowRead
-    written: Record
+    written: "Record"
 
     def is_rival(self, record: Record) -> bool:
         """Apply the rule to another writer's record of this key and partition."""
@@ -70,14 +67,21 @@ class PartitionChanges(Struct):
     def is_own(self, record: Record) -> bool:
         return record.offset in self.own_offsets or (record.key, record.value) in self.own_contents
 
+    def table_read(self, topic: str, view: ReplicaState | None = None) -> TableRead:
+        """Return the changed rows as the subject of a claim, or as a condition on the records after a view."""
+        found = self.changes[0].read.found
+        keys = {
+            record.key for change in self.changes for record in (change.written, *change.read.found.records)
+        }
+        ends = [] if view is None else [(self.number, view.leader_epoch, view.high_watermark)]
+        return TableRead(topic, found.topic_id, len(found.views), ends, list(keys))
+
 
 class Rivals(Struct):
     """The result of a check."""
 
-    committed: list[tuple[Change, Record]] = []
-    undecided: list[tuple[Change, Record]] = []
-    tickets: set[Ticket] = set()
-    """The tickets of the open claims on the rows. A claim is no rival, because it is never committed."""
+    committed: "list[tuple[Change, Record]]" = []
+    undecided: "list[tuple[Change, Record]]" = []
 
 
 class Overwrites:
@@ -185,9 +189,7 @@ class Overwrites:
         for ranges, found in (decided, rivals.committed), (undecided, rivals.undecided):
             for record in self._read(number, ranges, by_key):
                 change = by_key[record.key]
-                if ranges is undecided and (ticket := ticket_of(record.headers)):
-                    rivals.tickets.add(ticket)
-                elif not part.is_own(record) and change.is_rival(record):
+                if not part.is_own(record) and change.is_rival(record):
                     found.append((change, record))
 
     def _add_remote_rivals(

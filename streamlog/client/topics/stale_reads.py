@@ -1,29 +1,24 @@
 """The records that a read may lack although its caller expects them: a stopped query's, and its own worker's."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.groups.processing import handling_worker
-from streamlog.client.groups.row_claims import wait_until
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.services.sql_exports import CATALOGUE, sql_export
-from streamlog.client.services.staleness import CHECK_SECONDS
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.groups.row_claims import wait_until
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.staleness import CHECK_SECONDS
 
 
 class QueryCheck:
-    """The check that the persistent queries of a table run. It takes far longer than a lookup, so it is periodic."""
+    """The check that the persistent queries of a topic run. It takes far longer than a lookup, so it is periodic."""
 
     def __init__(self, cluster: ClusterClients, topic: str) -> None:
         self._cluster = cluster
@@ -32,21 +27,22 @@ class QueryCheck:
         self._due_ms = self._clock.monotonic_ms()
 
     def run_if_due(self) -> None:
-        """Warn of a query that has unprocessed input, and that no process runs."""
-        if (now_ms := self._clock.monotonic_ms()) >= self._due_ms:
+        """Start the queries that no process runs, and wait until they have caught up. Warn if that is impossible."""
+        if self._clock.monotonic_ms() >= self._due_ms:
             check_may_block()
-            self._due_ms = now_ms + CHECK_SECONDS * 1000
             with suppress(StreamlogError):  # the table may still be readable
                 if self._is_in_catalogue() and (export := sql_export(self._cluster, [self._topic])):
-                    export.check_queries()
+                    export.start_stopped_queries()
+            # The check stays due until here, so that the reads of other threads also wait for the queries.
+            self._due_ms = self._clock.monotonic_ms() + CHECK_SECONDS * 1000
 
     def _is_in_catalogue(self) -> bool:
         """Return whether SQL's catalogue mentions the topic. Other tables are spared the slow import of SQL."""
         if CATALOGUE not in backend_of(self._cluster).topics:
             return False
         name = self._topic.lower().encode()
-        parts = replica_of(self._cluster, CATALOGUE).snapshot()[0]
-        return any(name in value.lower() for part in parts for value in part.values or () if value)
+        entries = replica_of(self._cluster, CATALOGUE).find_all().records
+        return any(name in entry.value.lower() for entry in entries if entry.value)
 
 
 def await_own_outputs(
@@ -96,7 +92,7 @@ def await_own_outputs(
             return all(view.last_stable_offset >= end for view, end in views)
 
         if not is_stable():
-            worker.row_changes.claims.release()
+            worker.row_changes.claims.release()  # other writers must not wait for this wait
             timeout_ms = worker.consumer.config.default_api_timeout_ms
             wait_until(runtime_of(cluster), lambda: worker.is_stopping or is_stable(), timeout_ms)
             if not is_stable():

@@ -7,47 +7,44 @@ Invariants:
  2. The copy continues only if it cannot have missed a change. Otherwise it is rebuilt (see `stale_copies`).
  3. A record below the start of its log is not a row.
  4. Nothing is logged under the lock, because a log handler may read the table.
- 5. On Apache Kafka, the offsets are requested outside the lock, so that concurrent lookups share a request.
+ 5. A reader can ask for the rows of an earlier moment (`moments`). They are put back while it holds the lock.
+ 6. On Apache Kafka, the offsets are requested outside the lock, so that concurrent lookups share a request.
 """
-
-from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Final
+from math import inf
+from typing import Any, Final
 
 from msgspec import Struct
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster_core import runtime_of, topic_component_of
-from streamlog.client.handles import T
 from streamlog.client.reading.committed_records import CommittedRecords
 from streamlog.client.reading.duplicates import without_duplicates
-from streamlog.client.reading.indexed_keys import IncompleteIndexError, has_index
-from streamlog.client.reading.latest import selected_records
 from streamlog.client.reading.log_follower import ALL_FIELDS, LogFollower, Span
-from streamlog.client.reading.record_decoder import AS_STORED, Spelling
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling, records_in
 from streamlog.client.reading.retention_limits import RetentionLimits
-from streamlog.client.reading.shared_requests import SharedRequests
-from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
-from streamlog.client.topics.hidden_writes import HiddenWrites
-from streamlog.client.topics.indexed_rows import IndexedRows
-from streamlog.client.topics.stored_rows import Check, Found, StoredRows
+from streamlog.client.topics.stored_rows import Check, EarlierRows, Found, PackedRows, StoredRows
 from streamlog.columns import columns_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime.nonblocking import NeedsThread, may_block
-from streamlog.storage.key_finding import TooManyStraysError
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.columns import Columns
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import Record
+lazy from streamlog.client.reading.indexed_keys import IncompleteIndexError, has_index
+lazy from streamlog.client.reading.shared_requests import SharedRequests
+lazy from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.topics.hidden_writes import HiddenWrites
+lazy from streamlog.client.topics.indexed_rows import IndexedRows
+lazy from streamlog.client.topics.value_maps import Selector, ValueMap, common_candidates
+lazy from streamlog.columns import Columns
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Record
+lazy from streamlog.storage.key_finding import TooManyStraysError
 
 LIMIT_VARIABLE: Final = "STREAMLOG_TABLE_MEMORY_MB"
 LIMIT_MB: Final = 512
@@ -64,7 +61,7 @@ class _Ends(Struct, frozen=True):
 
     requested_ms: int
     topic_id: str
-    views: Sequence[ReplicaState]
+    views: "Sequence[ReplicaState]"
 
 
 def replica_of(cluster: ClusterClients, topic: str) -> TableReplica:
@@ -81,6 +78,7 @@ class TableReplica:
         self._clock = runtime_of(cluster).clock
         self._lock = runtime_of(cluster).lock()
         self._follower = LogFollower(cluster, topic)
+        self.views = self._follower.views
         self._progress = CommittedRecords(self._follower)
         self.limits = RetentionLimits(cluster, topic)
         self._rows: StoredRows | None = None
@@ -93,6 +91,8 @@ class TableReplica:
         self._newest_response: tuple[int, _Ends] | None = None
         self._indexed: IndexedRows | None = None
         self._index_check_ms = 0
+        self.earlier: dict[EarlierRows, None] = {}
+        """The moments that are being read. Readers add and remove theirs without the lock."""
         self.plain_sample: tuple[object, Columns] | None = None
         """A definition of the table, and a record from which SQL infers the same columns as from a whole sample."""
         self.first_scan: object = None
@@ -107,17 +107,19 @@ class TableReplica:
         keys: Collection[bytes | None],
         spelling: Spelling,
         check: Check | None = None,
-        update: tuple[bytes, Ticket] | None = None,
+        update: bytes | None = None,
+        earlier: EarlierRows | None = None,
     ) -> Found:
-        """Look up some canonical keys. An update also passes its key and ticket."""
-        if not may_block() and check is None and update is None:
+        """Look up some canonical keys, now or at an earlier moment. An update also passes its key."""
+        if not may_block() and check is None and update is None and earlier is None:
             return self._find_if_current(keys, spelling)
         indexed = None if spelling.forms is None else self._indexed_rows()
         if indexed is not None and (check is None or indexed.passes(check)):
             try:
-                return indexed.find(keys, spelling, check, update)
+                return indexed.find(keys, spelling, check, update, earlier)
             except IncompleteIndexError:  # a copy would be of no use for long
-                return self._find_by_scan(*self._follower.views(), keys, spelling, check, update)
+                offsets = self._follower.views() if earlier is None else (earlier.topic_id, earlier.views)
+                return self._find_by_scan(*offsets, keys, spelling, check, update)
             except TooManyStraysError:
                 pass
         response = self._remote_ends(keys, spelling)
@@ -126,15 +128,84 @@ class TableReplica:
             views = self._views
             topic_id = self._topic_id
             if rows is not None:
-                records = rows.find(keys, spelling)
+                if earlier is None:
+                    records = rows.find(keys, spelling)
+                else:
+                    records = self._at(earlier, rows, partial(rows.find, keys, spelling))
                 passes = check is None or rows.passes(check)
-                is_undecided = update is not None and self._progress.is_undecided(*update, spelling)
+                are_canonical = len(records) > 1 and rows.has_canonical_keys(spelling)
+                is_undecided = update is not None and self._progress.is_undecided(update, spelling)
+        read_views = views if earlier is None else earlier.views
         if rows is None:
             if self._limit_bytes:
                 self._warn_of_size(index_would_help=spelling.forms is not None and indexed is None)
-            return self._find_by_scan(topic_id, views, keys, spelling, check, update)
+            return self._find_by_scan(topic_id, read_views, keys, spelling, check, update)
+        records = _retained(records, views)
         is_regular = passes and not rows.has_keyless_records
-        return Found(_retained(records, views), views, is_regular, topic_id, is_undecided)
+        return Found(records, read_views, is_regular, topic_id, is_undecided, are_canonical)
+
+    def _at[T](self, earlier: EarlierRows | None, rows: StoredRows, read: Callable[[], T]) -> T:
+        """Call `read` while the rows are those of a moment. The caller holds the lock."""
+        if earlier is None or not earlier.replaced:
+            return read()
+        self._rows = None  # as in `_caught_up`
+        later = rows.rewind(earlier)
+        result = read()
+        rows.restore(later)
+        self._rows = rows
+        return result
+
+    def find_by_values(
+        self,
+        selectors: Sequence[Selector],
+        spelling: Spelling,
+        earlier: EarlierRows | None = None,
+        checks: Sequence[Check] = (),
+        fraction_max: float = inf,
+    ) -> Found | None:
+        """Look up the keys whose rows may satisfy some selectors.
+
+        Return None if the rows or their maps exceed the memory limit, or if more than a fraction of them may match.
+        """
+        response = self._remote_ends(None, AS_STORED)
+        mapped_rows = None
+        decoded: list[tuple[ValueMap, PackedRows, Sequence[Any]]] = []
+        while True:
+            with self._lock:
+                if (rows := self._updated(response)) is None or (maps := self._maps(rows, selectors)) is None:
+                    return None
+                if rows is mapped_rows:
+                    self._rows = None  # as in `_caught_up`
+                    for value_map, batch, values in decoded:
+                        rows.put_values(value_map, batch, values)
+                    for (
+                        value_map
+                    ) in maps:  # a set never shrinks, and iterating over it takes as long as before
+                        value_map.unmapped = set(value_map.unmapped)
+                    self._rows = rows
+                if rows is mapped_rows or not any(value_map.unmapped for value_map in maps):
+                    select = partial(_candidates, rows, maps, selectors, spelling, fraction_max)
+                    if (selected := self._at(earlier, rows, select)) is None:
+                        return None
+                    records = _retained(selected[0], self._views)
+                    views = self._views if earlier is None else earlier.views
+                    is_regular = not rows.has_keyless_records and all(map(rows.passes, checks))
+                    return Found(records, views, is_regular, self._topic_id, False, selected[1])
+                unmapped = list(map(rows.unmapped, maps))
+            mapped_rows, decoded = rows, []
+            for selector, value_map, batches in zip(selectors, maps, unmapped, strict=True):
+                for batch in batches:
+                    check_cancelled()
+                    decoded.append((value_map, batch, selector.decode(rows.unpacked(*batch))))
+
+    def _maps(self, rows: StoredRows, selectors: Sequence[Selector]) -> list[ValueMap] | None:
+        maps = []
+        for selector in selectors:
+            if (value_map := rows.value_map(selector, self._limit_bytes)) is None:
+                return None
+            value_map.used_ms = self._updated_ms
+            maps.append(value_map)
+        return maps
 
     def _indexed_rows(self) -> IndexedRows | None:
         """Return the reader of the table's index, if it has one."""
@@ -172,11 +243,11 @@ class TableReplica:
         keys: Collection[bytes | None],
         spelling: Spelling,
         check: Check | None,
-        update: tuple[bytes, Ticket] | None,
+        update: bytes | None,
     ) -> Found:
         rows, passes, progress = self._scanned(views, {*keys, None}, spelling, check)
         records = _retained(rows.find(keys, spelling), views)
-        is_undecided = update is not None and progress.is_undecided(*update, spelling)
+        is_undecided = update is not None and progress.is_undecided(update, spelling)
         return Found(records, views, passes and not rows.has_keyless_records, topic_id, is_undecided)
 
     def _find_if_current(self, keys: Collection[bytes | None], spelling: Spelling) -> Found:
@@ -201,28 +272,31 @@ class TableReplica:
     def _has_reached(self, ends: _Ends) -> bool:
         return ends.views is self._views or (ends.topic_id == self._topic_id and ends.views == self._views)
 
-    def snapshot(self) -> tuple[list[Columns], Sequence[ReplicaState]]:
-        """Return the last record of each stored key in each partition, in any order, and the partitions' offsets."""
+    def find_all(self, spelling: Spelling = AS_STORED, earlier: EarlierRows | None = None) -> Found:
+        """Look up all keys. The records are in no order."""
         response = self._remote_ends(None, AS_STORED)
         with self._lock:
             rows = self._updated(response)
-            views = self._views
-            parts = [] if rows is None else list(rows.parts())
+            topic_id, views = self._topic_id, self._views
+            parts = [] if rows is None else self._at(earlier, rows, partial(list, rows.parts()))
+            are_canonical = rows is not None and rows.has_canonical_keys(spelling)
+        read_views = views if earlier is None else earlier.views
         if rows is None:
-            parts = list(self._scanned(views, None, AS_STORED, None)[0].parts())
-        starts = [view.log_start_offset for view in views]
-        parts = [
-            selected_records(part, [offset >= starts[part.partition] for offset in part.offsets])
-            for part in parts
-        ]
-        return parts, views
+            rows = self._scanned(read_views, None, AS_STORED, None)[0]
+            parts = list(rows.parts())
+        records = _retained([record for part in parts for record in records_in(part)], views)
+        return Found(records, read_views, not rows.has_keyless_records, topic_id, False, are_canonical)
 
-    def with_rows(self, use: Callable[[StoredRows, Sequence[ReplicaState], int], T]) -> T | None:
-        """Call `use` under the lock with the current rows, their offsets and the memory that they leave, if they fit."""
+    def with_rows[T](
+        self, use: Callable[[StoredRows, Sequence[ReplicaState], int], T], earlier: EarlierRows | None = None
+    ) -> T | None:
+        """Call `use` under the lock with the rows, their offsets and the memory that they leave, if they fit."""
         response = self._remote_ends(None, AS_STORED)
         with self._lock:
-            rows = self._updated(response)
-            return None if rows is None else use(rows, self._views, self._limit_bytes - rows.size_bytes)
+            if (rows := self._updated(response)) is None:
+                return None
+            room_bytes = self._limit_bytes - rows.size_bytes - rows.mapped_bytes
+            return self._at(earlier, rows, partial(use, rows, self._views, room_bytes))
 
     def select(self, spans: list[Span], keys: Collection[bytes | None]) -> list[Columns]:
         """Read the records of some stored keys with this replica's consumer, which is slow to create on Kafka."""
@@ -237,7 +311,7 @@ class TableReplica:
                 return
             self._rows = None  # as in `_caught_up`
             if self._progress.skip(record.partition, record.offset):
-                rows.add(columns_of([record], ALL_FIELDS))
+                rows.add(columns_of([record], ALL_FIELDS), list(self.earlier))
             if rows.size_bytes <= self._limit_bytes:
                 self._rows = rows
 
@@ -285,7 +359,7 @@ class TableReplica:
         rows = self._rows
         if rows is not None and views is self._views:
             self._updated_ms = now_ms
-            if rows.cache is not None:
+            if rows.cache is not None or rows.maps:
                 rows.trim_cache(self._limit_bytes, now_ms)
             return rows
         self._rows = None  # an exception must not leave rows that are partly updated
@@ -305,6 +379,8 @@ class TableReplica:
 
     def _loaded(self, views: Sequence[ReplicaState]) -> StoredRows | None:
         rows = StoredRows(self._topic)
+        for earlier in list(self.earlier):
+            earlier.replaced.clear()  # the new rows pass their moments again
         self._limit_bytes = _limit_mb() << 20
         self._progress = CommittedRecords(self._follower)
         if self._read(rows, self._progress.advance(views), views) is None:
@@ -322,10 +398,9 @@ class TableReplica:
         count = self._read(rows, spans, views)
         if count is None:
             return False
-        if count < sum([len(offsets) for _, offsets in spans]):
-            pause_ms = self._clock.wall_ms() - self._updated_ms
-            if may_lack_tombstones(pause_ms, self.limits.current().tombstone_ms):
-                return False
+        has_gaps = count < sum([len(offsets) for _, offsets in spans])
+        if has_gaps and self._follower.may_lack_tombstones(spans, self._updated_ms):
+            return False
         has_garbage = rows.has_tombstones or any(view.log_start_offset for view in views)
         return not has_garbage or rows.size_bytes <= 2 * self._loaded_bytes + GARBAGE_BYTES
 
@@ -344,18 +419,17 @@ class TableReplica:
             return None if self._add_within_limit(rows, parts) is None else count
 
     def _add_within_limit(self, rows: StoredRows, parts: Iterable[Columns]) -> int | None:
-        # A separate function, so that an interrupt in the loop cannot bypass the caller's `with` on Python 3.14.
         count = 0
         for part in parts:
             count += len(part)
-            self._add(rows, part)
+            self._add(rows, part, list(self.earlier))
             if rows.size_bytes > self._limit_bytes:
                 return None
         return count
 
-    def _add(self, rows: StoredRows, part: Columns) -> None:
+    def _add(self, rows: StoredRows, part: Columns, moments: Sequence[EarlierRows] = ()) -> None:
         check_cancelled()
-        rows.add(without_duplicates(part, self._cluster.consumer))
+        rows.add(without_duplicates(part, self._cluster.consumer), moments)
 
     def _scanned(
         self,
@@ -373,6 +447,21 @@ class TableReplica:
                 passes = passes and (check is None or check.accepts(part))
                 self._add(rows, part if keys is None else spelling.select(part, keys))
         return rows, passes, progress
+
+
+def _candidates(
+    rows: StoredRows,
+    maps: list[ValueMap],
+    selectors: Sequence[Selector],
+    spelling: Spelling,
+    fraction_max: float,
+) -> tuple[list[Record], bool] | None:
+    """Return the records of the keys that may satisfy some selectors, and whether those keys are canonical."""
+    each = [value_map.candidates(one.values) for value_map, one in zip(maps, selectors, strict=True)]
+    if (places := common_candidates(each, fraction_max * (rows.count + 1))) is None:
+        return None
+    keys, are_canonical = rows.canonical_keys(places, spelling)
+    return rows.find(keys, spelling), are_canonical
 
 
 def _retained(records: list[Record], views: Sequence[ReplicaState]) -> list[Record]:

@@ -1,10 +1,9 @@
 """The `Topic` class, which writes and reads a topic's records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
+from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
+from typing import Any, Final, Literal, Never, cast, overload
 
 from streamlog.client.handles import (
     DEFAULT_BYTES,
@@ -13,29 +12,26 @@ from streamlog.client.handles import (
     Deletion,
     Formats,
     Handle,
-    K,
-    NoneT,
-    RowT,
-    T,
-    V,
 )
 from streamlog.client.partition import PartitionInfo
-from streamlog.client.running_function import check_outside_function
 from streamlog.client.topic_metadata import PartitionedTopic
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
-from streamlog.errors import SerializationError, UnsupportedOperationError
+from streamlog.dates import datetime
+from streamlog.errors import UnsupportedOperationError
 from streamlog.errors.schemas import as_mistake
 from streamlog.record import HeadersLike, Record, RecordMetadata
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-
-    from streamlog.client.arrow.export import TopicView
-    from streamlog.client.backend import Backend, LogBackend
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topics.topic_following import FollowedRecords
-    from streamlog.client.topics.topic_records import TopicRecords
+lazy from streamlog.broker.partitions.counting import count_records
+lazy from streamlog.client.arrow.export import TopicView
+lazy from streamlog.client.backend import Backend, LogBackend
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.notebook_tables import topic_html
+lazy from streamlog.client.running_function import check_outside_function
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.superseded_copies import check_compactable
+lazy from streamlog.client.topics.stale_reads import QueryCheck, await_own_outputs
+lazy from streamlog.client.topics.topic_following import FollowedRecords
+lazy from streamlog.client.topics.topic_reading import DecodingPolicy, check_selection
+lazy from streamlog.client.topics.topic_records import TopicRecords
 
 _VIEW_CONSUMER_OPTIONS: Final[dict[str, Any]] = {"stop_at_end": True, "isolation_level": "read_committed"}
 
@@ -48,8 +44,6 @@ def committed_reader(topic: Topic) -> Consumer:
 def records_of(topic: Topic) -> TopicRecords:
     """Return the object that writes and reads a topic's records."""
     if topic._records is None:
-        from streamlog.client.topics.topic_records import TopicRecords
-
         assert topic._cluster is not None
         topic._records = TopicRecords(topic._cluster, topic.name, topic._formats, checks_sizes=True)
     return topic._records
@@ -60,8 +54,6 @@ def record_counts(topic: Topic) -> dict[int, int]:
 
     Subtracting offsets would also count transaction markers and records removed by compaction.
     """
-    from streamlog.broker.partitions.counting import count_records
-
     backend = cast("LogBackend", topic._backend)
     has_transactions = TRANSACTION_STATE_TOPIC in backend.topics
     hosted = [(number, backend.partition(topic.name, number)) for number in range(len(topic.partitions))]
@@ -73,7 +65,7 @@ def record_counts(topic: Topic) -> dict[int, int]:
     }
 
 
-class Topic(PartitionedTopic[K, V]):
+class Topic[K = Any, V = Any](PartitionedTopic[K, V]):
     """A topic, which behaves as a sequence of its partitions.
 
     Get one from `Cluster.declare_topic`, which gives it formats, or from `Cluster.create_topic` or `Cluster.topic`.
@@ -108,8 +100,6 @@ class Topic(PartitionedTopic[K, V]):
 
     def _repr_html_(self) -> str | None:
         """Return a table of the partitions for notebooks."""
-        from streamlog.client.notebook_tables import topic_html
-
         return topic_html(self)
 
     def __contains__(self, item: object) -> bool:
@@ -117,8 +107,8 @@ class Topic(PartitionedTopic[K, V]):
         if isinstance(item, PartitionInfo):
             return item in self.partitions
         try:
-            return records_of(self).rows.contains(item)
-        except (SerializationError, UnsupportedOperationError) as error:
+            return records_of(self).current_rows.contains(item)
+        except UnsupportedOperationError as error:
             as_mistake(error)
             raise
 
@@ -150,7 +140,8 @@ class Topic(PartitionedTopic[K, V]):
             UnknownTopicOrPartitionError: The topic or partition does not exist.
             IllegalStateError: The caller is in a transaction. A `process` handler may write a table's rows.
         """
-        return records_of(self).write(value, key, headers, partition, timestamp)
+        records = self._records or records_of(self)
+        return records.store(records.prepared(value, key, headers), partition, timestamp)
 
     @overload
     def read(
@@ -214,26 +205,23 @@ class Topic(PartitionedTopic[K, V]):
                 Or `after` is damaged, belongs to another topic, or is combined with `since` or `last`.
             OffsetOutOfRangeError: Records or tombstones after the cursor are gone, or it is past the end.
         """
-        from streamlog.client.topics.topic_reading import check_selection
-
         check_selection(key, follow, until, after, since, last)
         reading = records_of(self).reading(key, since, until, last, on_error, after)
         if not follow:
             return reading.records()
-        from streamlog.client.topics.topic_following import FollowedRecords
-
         return FollowedRecords(reading)
 
     @overload
     def get(self, key: K) -> V | None: ...
     @overload
-    def get(self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
+    def get[RowT, T](self: Handle[Any, RowT | None], key: K, default: T) -> RowT | T: ...
     def get(self, key: K, default: Any = None) -> Any:
         """Return the current value of a key in a table. This method is thread-safe, and works after a fork.
 
         The result includes everything that any process has committed, unless the row has expired. On `kafka://`, it
         stops at the first open transaction of each partition. In a `process` handler, it also includes that worker's
-        pending outputs. Without `index=True`, the first call loads the table into memory.
+        pending outputs. Without `index=True`, the first call loads the table into memory. With a handle from
+        `Cluster.topic`, keys and values are bytes.
 
         Args:
             key: The key, of the declared type.
@@ -243,13 +231,13 @@ class Topic(PartitionedTopic[K, V]):
             A new object of the declared type, or `default`.
 
         Raises:
-            UnsupportedOperationError: The topic was not declared with `table=True`. Use `read` instead.
+            UnsupportedOperationError: The topic is not a table. Use `read` instead.
             SerializationError: The key does not have the declared type.
             DeserializationError: The row does not have the declared type.
         """
-        return records_of(self).rows.get(key, default)
+        return records_of(self).current_rows.get(key, default)
 
-    def items(
+    def items[RowT](
         self: Handle[Any, RowT | None], *, on_error: str | Callable[[Record, Exception], Any] = "raise"
     ) -> list[tuple[K, RowT]]:
         """Return a snapshot of a table's rows, as `get` sees them.
@@ -261,16 +249,32 @@ class Topic(PartitionedTopic[K, V]):
             The key and value of each row, in no particular order.
 
         Raises:
-            UnsupportedOperationError: The topic was not declared with `table=True`. Use `read` instead.
+            UnsupportedOperationError: The topic is not a table. Use `read` instead.
             DeserializationError: A row does not have the declared type, and `on_error` is `"raise"`.
         """
-        from streamlog.client.topics.topic_reading import DecodingPolicy
-
-        rows = DecodingPolicy("items", on_error).records(records_of(cast("Topic", self)).rows.items())
+        rows = DecodingPolicy("items", on_error).records(records_of(cast("Topic", self)).current_rows.items())
         return [(row.key, row.value) for row in rows]
 
+    def find[RowT](self: Handle[Any, RowT | None], /, **fields: Any) -> list[tuple[K, RowT]]:
+        """Return the rows of a table whose top-level fields equal the given values, as `==` compares them.
+
+        The result is that of filtering `items`. The first call for a field reads every row, and later ones do not.
+
+        Args:
+            **fields: The value of each field. None finds the rows where the field is None.
+
+        Returns:
+            The key and value of each row, in no particular order.
+
+        Raises:
+            ConfigError: No field was given, the rows have no such field, or its type cannot hold the value.
+            UnsupportedOperationError: The topic was not declared with `table=True`.
+            DeserializationError: A row does not have the declared type.
+        """
+        return records_of(cast("Topic", self)).rows.find(fields)
+
     @overload
-    def update(
+    def update[RowT, NoneT: None = Never](
         self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT | None], RowT | Deletion[NoneT] | NoneT],
@@ -279,7 +283,7 @@ class Topic(PartitionedTopic[K, V]):
         renew: bool | None = None,
     ) -> RowT | NoneT: ...
     @overload
-    def update(
+    def update[RowT, NoneT: None = Never](
         self: Handle[Any, RowT | None],
         key: K,
         function: Callable[[RowT], RowT | Deletion[NoneT]],
@@ -302,15 +306,15 @@ class Topic(PartitionedTopic[K, V]):
                 exception, nothing is written. Nor is an unchanged row, unless that renews it.
             default: The function gets a copy of this if the key has no row.
             renew: With False, an existing row keeps its timestamp, and so its expiry. With True, its retention
-                restarts, even if it is unchanged. By default, a change restarts it.
+                restarts, even if it is unchanged. By default, only a change restarts it.
 
         Returns:
             The new value, or None if the key has no row now.
 
         Raises:
             UnsupportedOperationError: The topic was not declared with `table=True`, or the cluster is on `kafka://`.
-            ConfigError: The function returns None for a row or a default. Or it leaves a row that expires
-                unchanged, and `renew` is omitted. Or `renew` is False, and the table uses `LogAppendTime`.
+            ConfigError: The function returns None for a row or a default. Or `renew` is False, and the table uses
+                `LogAppendTime`.
             IllegalStateError: The caller is in a transaction, or in an exactly-once `process` handler.
             StreamlogTimeoutError: The delivery timeout of two minutes has passed. If the error is `indefinite`,
                 the new value may have been stored.
@@ -322,7 +326,37 @@ class Topic(PartitionedTopic[K, V]):
             left = stock.update("tea", lambda count: count - 1, default=0)
             ```
         """
-        return records_of(self).updating(key, function, default, renew).run()
+        return records_of(self).update(key, function, default, renew)
+
+    def update_all[RowT](
+        self: Handle[Any, RowT | None], function: Callable[[K, RowT], RowT | Deletion[Any]]
+    ) -> int:
+        """Correct or migrate every row of a table, while it is in use.
+
+        The whole call is not atomic. After an error or a kill, some rows have changed, so it is safe to call it again
+        only if the function leaves a corrected row as it is.
+
+        Each row changes as in `update` with `renew=False`: no concurrent change is lost, and it keeps its timestamp.
+        Every row that exists throughout the call is visited, and is changed at most once. An equal row is written only
+        if its stored form changes, as when it lacks a newer field.
+
+        Args:
+            function: Takes a row's key and value, and returns the new value, or `streamlog.DELETE` to delete the row.
+                It is called again if the row has changed meanwhile, so it should have no side effects.
+
+        Returns:
+            The number of rows that were written or deleted.
+
+        Raises:
+            ConfigError: The function returns None. Or the rows expire, and the table uses `LogAppendTime`.
+            StreamlogError: Any error of `update`.
+
+        Example:
+            ```python
+            users.update_all(lambda key, user: replace(user, email=user.email.lower()))
+            ```
+        """
+        return records_of(cast("Topic", self)).updating_all(function).run()
 
     def add_partitions(self, total: int) -> None:
         """Increase the number of partitions.
@@ -345,10 +379,10 @@ class Topic(PartitionedTopic[K, V]):
         key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
-        latest: bool = False,
+        latest: bool | None = None,
         skip_resent: bool = False,
     ) -> Any:
-        """Read the topic's committed records into an Arrow table, for use with DuckDB, Polars or pandas.
+        """Read a topic's committed records, or a table's current rows, into an Arrow table for DuckDB, Polars or pandas.
 
         The table has the columns `offset`, `partition`, `timestamp`, `key` and `headers`, followed by the
         value columns. Records that were read from CSV get their inferred column types. A field of mixed types
@@ -365,6 +399,7 @@ class Topic(PartitionedTopic[K, V]):
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
             end: The offset or time to stop at, exclusive. Defaults to the current end.
             latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+                This is the default for a table. Pass False for its history, in which a tombstone has null fields.
             skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:
@@ -384,7 +419,7 @@ class Topic(PartitionedTopic[K, V]):
         key: str = DEFAULT_BYTES,
         start: int | datetime | None = None,
         end: int | datetime | None = None,
-        latest: bool = False,
+        latest: bool | None = None,
         skip_resent: bool = False,
     ) -> Any:
         """Stream the topic as Arrow record batches, for topics too large to load with `to_arrow`.
@@ -395,6 +430,7 @@ class Topic(PartitionedTopic[K, V]):
             start: The offset (in every partition) or time to start at. Defaults to the beginning.
             end: The offset or time to stop at, exclusive. Defaults to the current end.
             latest: Keep only the latest record of each key, omitting deleted keys and records without a key.
+                This is the default for a table. Pass False for its history, in which a tombstone has null fields.
             skip_resent: Omit the resent dead letters that repeat a record of the topic, as SQL does.
 
         Returns:
@@ -407,12 +443,14 @@ class Topic(PartitionedTopic[K, V]):
         """
         return self._view(value, key, start, end, latest, skip_resent).batches()
 
-    def _view(self, *arguments: Any) -> TopicView:
-        from streamlog.client.arrow.export import TopicView
-        from streamlog.client.topics.stale_reads import await_own_outputs
+    def _check_compactable(self) -> None:
+        if self._cluster is not None:
+            check_compactable(self._cluster, self.name)
 
+    def _view(self, *arguments: Any) -> TopicView:
         check_outside_function("a read of Arrow data")
         if self._cluster is not None:
+            QueryCheck(self._cluster, self.name).run_if_due()
             await_own_outputs(self._cluster, self.name)
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
         return TopicView(

@@ -1,22 +1,17 @@
 """The iterator of a blocking `Topic.read(follow=True)`, which waits for the records of a `Feed`."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.cluster_core import runtime_of
-from streamlog.client.handles import K, V
 from streamlog.client.timeouts import milliseconds
 from streamlog.client.topics.feed import Feed, ended_error
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from streamlog.client.topics.topic_reading import TopicReading
-    from streamlog.config.durations import Seconds
+lazy from streamlog.client.topics.topic_reading import TopicReading
+lazy from streamlog.config.durations import Seconds
 
 
-class FollowedRecords(Generator[Record[K, V]]):
+class FollowedRecords[K = Any, V = Any](Generator[Record[K, V]]):
     """The result of `read(follow=True)`: an iterator that waits for new records. Any thread may close it."""
 
     def __init__(self, reading: TopicReading) -> None:

@@ -1,18 +1,19 @@
 """The implementation of `Topic.read`. Records are selected as bytes, so only the results are decoded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from inspect import iscoroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from streamlog.client.cluster_core import check_open, runtime_of, topic_component_of
 from streamlog.client.handles import OMITTED, selection
+from streamlog.client.reading import tails
 from streamlog.client.reading.duplicates import without_duplicates
 from streamlog.client.reading.growths import growths_of, stages
 from streamlog.client.reading.latest import selected_records
-from streamlog.client.reading.log_follower import LogFollower, stable_ranges
+from streamlog.client.reading.log_follower import LogFollower, has_gap, stable_ranges
 from streamlog.client.reading.pages import Page, Position, position_of, records_before
 from streamlog.client.reading.record_decoder import RecordDecoder, Spelling, records_in
 from streamlog.client.reading.time_bounds import Blocks, TimeBounds
@@ -23,11 +24,14 @@ from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
 from streamlog.record import NO_TIMESTAMP, Record, TopicPartition
 from streamlog.runtime import INFO, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.cursors import Cursor
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.client.reading import cursors, indexed_keys
+lazy from streamlog.client.reading.cursors import Cursor, check_gap, check_retained
+lazy from streamlog.client.reading.indexed_keys import has_index
+lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.staleness import check_topics
+lazy from streamlog.client.services.timelines import Timelines
+lazy from streamlog.client.topics.stale_reads import await_own_outputs
+lazy from streamlog.core.replica.replica import ReplicaState
 
 POLL_SECONDS: Final = 1.0
 BATCH_RECORDS: Final = 160
@@ -38,9 +42,9 @@ BUSY_OFFSETS_MAX: Final = 20
 """The number of timestamps that are scanned in the time that the index takes to read one record."""
 SECONDS_MAX: Final = 10**10
 """Above any present time in seconds, and below any in milliseconds."""
-Start = tuple[str, Sequence["ReplicaState"]]
+type Start = tuple[str, Sequence["ReplicaState"]]
 """A topic's ID and the offsets of its partitions."""
-Batch = list[Record] | DeserializationError
+type Batch = list[Record] | DeserializationError
 """Decoded records, or the error of the record that comes next."""
 
 
@@ -102,8 +106,6 @@ class TopicReading:
         after: object = None,
     ) -> None:
         """Raise ConfigError or SerializationError if an argument is invalid."""
-        from streamlog.client.topics.stale_reads import await_own_outputs  # not needed to write
-
         self.policy = DecodingPolicy("read", on_error)
         if last is not None and (isinstance(last, bool) or not isinstance(last, int) or last < 0):
             raise invalid_argument("last", last, "an integer >= 0")
@@ -122,8 +124,12 @@ class TopicReading:
         self._since_ms = 0 if since is None else _time_ms("since", since, now_ms)
         self._until = None if until is None else _position(until, now_ms)
         self._start: Start | None = None
-        self._has_fixed_end = False
+        self._has_met_duplicates = False
+        self._is_followed = False
+        """Whether a feed continues this read, and so gets the records after its end anyway."""
         self.after = None if after is None else self._checked_cursor(after)
+        self.skips_start = after is not None or last is not None
+        """Whether a feed starts at a position up to which its caller may know the topic already."""
         if self._in_seconds:
             with closing(LogFollower(cluster, self.topic)) as follower:
                 spans = stable_ranges(follower.views()[1]).items()
@@ -132,17 +138,15 @@ class TopicReading:
             await_own_outputs(cluster, decoder.topic, self._keys, decoder.spelling, self._since_ms)
 
     def _checked_cursor(self, text: object) -> Cursor:
-        from streamlog.client.reading import cursors  # not needed to write
-        from streamlog.client.services.timelines import Timelines
-
         check_open(self.cluster)
         topic_id, views = LogFollower(self.cluster, self.topic).views()
         cursor = cursors.parsed_cursor(text, self.topic, topic_id)
         cursors.check_retained(self.topic, cursor.offsets, views)
         cursors.check_timeline(self.topic, cursor, Timelines(self.cluster))
-        cursors.check_tombstones(self.cluster, self.topic, cursor, views)
+        harmless_ends = cursors.check_tombstones(self.cluster, self.topic, cursor, views)
         self._start = topic_id, views
-        return cursor
+        offsets = [*cursor.offsets, *[0] * (len(views) - len(cursor.offsets))]
+        return replace(cursor, offsets=offsets, harmless_ends=harmless_ends)
 
     def _check_unit(self, parts: Iterable[Columns]) -> None:
         """Raise ConfigError if there are records, and their times show that an argument must be in seconds."""
@@ -172,8 +176,19 @@ class TopicReading:
         """Return the rule for equal keys, and the canonical key of the records to read, or None for all."""
         return self._decoder.spelling, None if self._keys is None else self._keys[0]
 
+    def harmless_ends(self) -> dict[int, int]:
+        """Return the harmless ends (see `Removals`) of a feed. Call this before reading any record."""
+        if self.after is not None:
+            return dict(self.after.harmless_ends)
+        follower = LogFollower(self.cluster, self.topic)
+        if follower.is_remote or self._last == 0:
+            return {}
+        ranges = stable_ranges(self.fix_start()[1])
+        return {number: follower.removals(number).clean_end_offset for number in ranges if ranges[number]}
+
     def start_of_feed(self) -> tuple[list[int], list[Batch]]:
         """Return the offsets from which a feed reads the log, and the records of `last`, which precede them."""
+        self._is_followed = True
         ends = [view.last_stable_offset for view in self.fix_start()[1]]
         if self.after is not None:
             return list(self.after.offsets), []
@@ -196,11 +211,8 @@ class TopicReading:
     def batches(self, records_max: int = BATCH_RECORDS) -> Generator[Batch]:
         """Yield the matching records among those that are committed at the first call, or at `fix_start`."""
         check_open(self.cluster)
-        self._has_fixed_end = self._start is not None or self._until is not None
         with closing(LogFollower(self.cluster, self.topic)) as follower:
-            if self.after is not None:
-                yield from self.decoded(self._after(follower, self.after), records_max)
-            elif self._last is None:
+            if self._last is None:
                 yield from self.decoded(self._all(follower), records_max)
             elif self._last:
                 yield from self._last_readable(follower, self._last)
@@ -216,6 +228,8 @@ class TopicReading:
     def _ranges(self, follower: LogFollower) -> dict[int, range]:
         """Return the offsets at which each partition can have matching records, as far as the time index shows."""
         ranges = stable_ranges(self.fix_start()[1])
+        if self.after is not None:
+            return {number: range(self.after.offsets[number], ranges[number].stop) for number in ranges}
         if self._since_ms <= 0:
             return ranges
         firsts = follower.first_offsets(ranges, self._since_ms)
@@ -238,6 +252,11 @@ class TopicReading:
             for number, offsets in ranges.items()
         }
 
+    def _uses_index(self) -> bool:
+        if self._keys is None or self._decoder.spelling.forms is None:
+            return False
+        return has_index(self.cluster, self.topic)
+
     def _indexed(
         self, unread: dict[int, range], start: Start, newest: int | None = None
     ) -> Iterator[Columns]:
@@ -245,17 +264,14 @@ class TopicReading:
 
         With `newest`, each partition is read backward, that many records first, and the caller may shorten its range.
         """
+        if not self._uses_index():
+            return
         forms = self._decoder.spelling.forms
-        if forms is None or self._keys is None:
-            return
-        from streamlog.client.reading import indexed_keys  # not needed to write
-
-        if not indexed_keys.has_index(self.cluster, self.topic):
-            return
+        assert self._keys is not None and forms is not None
         index = indexed_keys.IndexedKeys(self.cluster, self.topic)
         search = indexed_keys.search_for(self._keys, forms)
         topic_id, views = start
-        for number in index.partitions_without(topic_id, views, search):
+        for number in index.partitions_without(topic_id, views, search) if len(unread) > 1 else ():
             unread.pop(number, None)
 
         def pages_of(number: int) -> Iterator[Columns]:
@@ -273,41 +289,18 @@ class TopicReading:
             with suppress(*indexed_keys.UNUSABLE):
                 yield from pages_of(number)
 
-    def _after(self, follower: LogFollower, cursor: Cursor) -> Iterator[Columns]:
-        from streamlog.client.reading.cursors import check_retained  # not needed to write
-        from streamlog.client.services.staleness import check_topics
-
-        topic_id, views = self.fix_start()
-        offsets = [*cursor.offsets, *[0] * (len(views) - len(cursor.offsets))]
-        ranges = {
-            number: range(offsets[number], view.last_stable_offset) for number, view in enumerate(views)
-        }
-
-        def check_gap() -> None:  # the records may have been deleted since the call
-            check_topics(self.cluster, {self.topic: topic_id})
-            check_retained(self.topic, offsets, follower.views()[1][: len(offsets)])
-
-        check_gap()
-        for part in self.parts_in(follower, ranges, (topic_id, views)):
-            if part.offsets[0] > offsets[part.partition]:
-                check_gap()
-            offsets[part.partition] = part.offsets[-1] + 1
-            yield part
-        check_gap()
-
     def _all(self, follower: LogFollower) -> Iterator[Columns]:
         ranges = self._ranges(follower)
-        if growths_of(self.cluster, self.topic):
-            yield from self.parts_in(follower, ranges, self.fix_start())
-            yield from self._replacements(follower)
+        is_scan = self.after is None and self._until is None and not self._uses_index()
+        if is_scan and not growths_of(self.cluster, self.topic):
+            yield from self._alternating(follower, ranges)
             return
-        unread = dict(ranges)
-        yield from self._indexed(unread, self.fix_start())
-        if self._has_fixed_end or unread != ranges:
-            yield from follower.read(self._trimmed(follower, unread, self._until))
-            yield from self._replacements(follower)
-            return
-        # A consumer alternates between the partitions, so that the records are roughly in the order of time.
+        parts = self.parts_in(follower, ranges, self.fix_start())
+        yield from parts if self.after is None else self._without_losses(follower, parts, self.after)
+        yield from self._replacements(follower, ranges)
+
+    def _alternating(self, follower: LogFollower, ranges: dict[int, range]) -> Iterator[Columns]:
+        """Yield the partitions' records in turns, so roughly in the order of time. A consumer adds the replacements."""
         consumer = follower.consumer
         consumer.assign([TopicPartition(self.topic, number) for number in ranges])
         for number, offsets in ranges.items():
@@ -315,18 +308,41 @@ class TopicReading:
         while ranges and not consumer.at_end:
             yield from consumer.poll_columns(POLL_SECONDS, fields=FIELDS)
 
-    def _replacements(self, follower: LogFollower) -> Iterable[Columns]:
-        """Return the records after the read's end that compaction has kept in place of earlier ones."""
-        if self._has_fixed_end or (follower.is_remote and not follower.has_met_gaps):
+    def _without_losses(
+        self, follower: LogFollower, parts: Iterable[Columns], cursor: Cursor
+    ) -> Iterator[Columns]:
+        """Yield the parts after a cursor. Raise OffsetOutOfRangeError at records or deletions lost since the call."""
+        topic_id, views = self.fix_start()
+        offsets = list(cursor.offsets)
+
+        def check(numbers: Iterable[int]) -> None:
+            check_topics(self.cluster, {self.topic: topic_id})
+            check_retained(self.topic, offsets, follower.views()[1][: len(offsets)])
+            for number in numbers:
+                check_gap(follower, self.topic, number, offsets[number], cursor.harmless_ends.get(number, 0))
+
+        check([])
+        for part in parts:
+            if has_gap(part, offsets[part.partition]):
+                check([part.partition])
+            offsets[part.partition] = part.offsets[-1] + 1
+            yield part
+        check(number for number, view in enumerate(views) if offsets[number] < view.last_stable_offset)
+
+    def _replacements(self, follower: LogFollower, ranges: dict[int, range]) -> Iterable[Columns]:
+        """Return the records after the read's end that compaction has kept in place of those in its ranges."""
+        if self._is_followed or (follower.is_remote and not follower.has_met_gaps):
             return ()
-        views = self.fix_start()[1]
-        return follower.replacements(list(stable_ranges(views).items()), views)
+        spans = [(number, offsets) for number, offsets in ranges.items() if offsets]
+        return follower.replacements(spans, self.fix_start()[1])
 
     def _last_readable(self, follower: LogFollower, count: int) -> Iterator[Batch]:
         """Yield the newest `count` records that can be decoded, and the errors of the others among them."""
         page = Page(count, None)
         if self.policy.raises:
-            yield from self._one_by_one(self._newest(follower, page))
+            records = self._newest(follower, page)
+            decoded = self._decoder.decoded_records(records) if count <= tails.RECORDS_MAX else None
+            yield from self._one_by_one(records) if decoded is None else [decoded]
             return
         found: list[Batch] = []
         while True:
@@ -347,9 +363,26 @@ class TopicReading:
         yield from reversed(found)
 
     def _newest(self, follower: LogFollower, page: Page) -> list[Record]:
+        """Return the records of a page, from the topic's tail if there is no filter."""
+        has_filter = self._keys is not None or self._since_ms > 0 or (page.end or self._until) is not None
+        if has_filter or page.size > tails.RECORDS_MAX or follower.is_remote:
+            return self._searched(follower, page)
+        tail = topic_component_of(self.cluster, tails.Tail, self.topic)
+        topic_id, views = self.fix_start()
+        records = tail.records(
+            follower, topic_id, views, page.size, lambda part: self._matching(part) is part
+        )
+        if records is None:
+            records = self._searched(follower, page)
+            # A feed's search omits replacements, and a resent copy counts as soon as its original is removed.
+            if not (self._is_followed or self._has_met_duplicates):
+                tail.keep(tails.Newest(topic_id, views, page.size, records))
+        return records
+
+    def _searched(self, follower: LogFollower, page: Page) -> list[Record]:
         """Fill a page. Each partition is read backward, until the time index shows that its rest is older."""
-        unread = self._ranges(follower)
-        whole = dict(unread)
+        ranges = self._ranges(follower)
+        unread, whole = dict(ranges), dict(ranges)
         end = page.end or self._until
         for part in self._indexed(unread, self.fix_start(), page.size):
             page.add(self._matching(part))
@@ -369,7 +402,7 @@ class TopicReading:
                 unread = {number: offsets[:-step] for number, offsets in unread.items()}
             unread = self._narrowed(follower, unread, page.start)
             step *= 8
-        for part in self._replacements(follower):
+        for part in self._replacements(follower, ranges):
             page.add(self._matching(part))
         return page.records()
 
@@ -414,7 +447,10 @@ class TopicReading:
             part = self._decoder.spelling.select(part, self._keys)
         if self._since_ms > 0:  # timestamps can be out of order
             part = selected_records(part, [time >= self._since_ms for time in part.timestamps or ()])
-        return without_duplicates(records_before(part, self._until), self.cluster.consumer)
+        part = records_before(part, self._until)
+        distinct = without_duplicates(part, self.cluster.consumer)
+        self._has_met_duplicates |= distinct is not part
+        return distinct
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
         return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')

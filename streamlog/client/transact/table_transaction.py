@@ -1,140 +1,31 @@
 """The argument of a `transact` function. It remembers what it reads, and keeps what it is given to write."""
 
-from __future__ import annotations
-
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast, overload
+from typing import Any, cast, overload
 
-from msgspec import Struct
-
-from streamlog.broker.requests.atomic_batches import TableRead
 from streamlog.client.cluster_core import backend_of
-from streamlog.client.handles import Handle, K, RowT, T, V
-from streamlog.client.producing.outgoing import headers_bytes
-from streamlog.client.scheduling.schedule import Schedule
-from streamlog.client.scheduling.stored import Job, key_of
+from streamlog.client.handles import Handle
+from streamlog.client.scheduling.stored import key_of
+from streamlog.client.topics.row_commits import Change
 from streamlog.client.topics.topic import Topic, records_of
-from streamlog.errors import IllegalStateError, RecordTooLargeError
+from streamlog.dates import datetime
+from streamlog.errors import IllegalStateError
 from streamlog.errors.schemas import as_mistake
 from streamlog.errors.wording import invalid_argument
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from streamlog.client.services.cluster_clients import ClusterClients
-    from streamlog.client.topic_metadata import TopicInfo
-    from streamlog.client.topics.table_rows import CurrentRow, TableRows
-    from streamlog.client.topics.topic_records import TopicRecords
-    from streamlog.config.durations import Seconds
-    from streamlog.core.replica.key_claims import Ticket
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.record import HeadersLike, Record
-
-RECORDS_MAX: Final = 10_000
-BYTES_MAX: Final = 8 << 20
-"""The limits of one transaction, which holds up all other requests while it is appended."""
-RowId = tuple[str, bytes]
-"""A topic and a canonical key."""
-Scheduling = tuple[Schedule, Callable[[], Mapping[str, Any]]]
-"""A queue's schedule, and a function that declares the queue and returns the options of its serializers."""
-
-
-class RowState(Struct):
-    """A row that the transaction has read or written."""
-
-    rows: TableRows
-    stored: CurrentRow
-    was_returned: bool = False
-    written: Record | None = None
-
-
-class Change(NamedTuple):
-    """A serialized record, and the row or schedule that it changes."""
-
-    record: Record
-    row: RowState | None = None
-    schedule: Schedule | None = None
-
-
-class Work:
-    """The reads and writes of one call of the function."""
-
-    def __init__(
-        self,
-        cluster: ClusterClients,
-        ticket: Ticket,
-        pause: Callable[[str], None],
-        schedule_of: Callable[[object], Scheduling],
-    ) -> None:
-        self.schedule_of = schedule_of
-        self.cluster = cluster
-        self._ticket = ticket
-        self._pause = pause
-        self._size_bytes = 0
-        self.is_open = True
-        self.guard = [True]
-        """The value of `running_function`."""
-        self.rows: dict[RowId, RowState] = {}
-        self.scans: dict[str, tuple[TableRead, dict[bytes, Record]]] = {}
-        self.jobs: dict[tuple[Schedule, bytes], int | None] = {}
-        """The offset of each job that `cancel` has looked up, or None if it was not waiting."""
-        self.own_jobs: dict[tuple[Schedule, bytes], bool] = {}
-        """Whether each job that the transaction has scheduled or cancelled will be waiting."""
-        self.changes: list[Change] = []
-        self.changed: dict[RowId, None] = {}
-        """The rows and jobs that another writer has changed since they were first read."""
-
-    def row(self, rows: TableRows, key: bytes) -> RowState:
-        state = self.rows.get((rows.topic, key))
-        if state is None:
-            state = self.rows[rows.topic, key] = RowState(rows, self.decided_row(rows, key))
-        return state
-
-    def decided_row(self, rows: TableRows, key: bytes) -> CurrentRow:
-        """Read a row, once no open transaction has written to it."""
-        while (current := rows.for_update(key, self._ticket)).found.is_undecided:
-            self._pause("a transaction that is still open has written to one of its rows")
-        return current
-
-    def scan(self, rows: TableRows) -> dict[bytes, Record]:
-        """Read all rows, once no open transaction has written to their table."""
-        while rows.topic not in self.scans:
-            topic_id = backend_of(self.cluster).topic(rows.topic).topic_id
-            found, views = rows.stored_items()
-            if all(view.last_stable_offset == view.high_watermark for view in views):
-                self.scans[rows.topic] = TableRead(rows.topic, topic_id, ends_of(views), None), found
-            else:
-                self._pause("a transaction that is still open has written to one of its tables")
-        return self.scans[rows.topic][1]
-
-    def add(self, change: Change) -> None:
-        record = change.record
-        size_bytes = self._size_bytes + len(record.key or b"") + len(record.value or b"")
-        size_bytes += headers_bytes(record.headers)
-        if len(self.changes) == RECORDS_MAX or size_bytes > BYTES_MAX:
-            raise RecordTooLargeError(
-                f"one transact() may write {RECORDS_MAX:,} records and {BYTES_MAX >> 20} MiB, so nothing was stored; "
-                "divide the work, or use a producer's transaction"
-            )
-        self._size_bytes = size_bytes
-        self.changes.append(change)
-
-    def add_job(self, schedule: Schedule, key: bytes, job: Job) -> None:
-        self.add(Change(schedule.record_of(key, job), None, schedule))
-        self.own_jobs[schedule, key] = not job.is_cancelled
-
-
-def ends_of(views: Sequence[ReplicaState]) -> list[tuple[int, int]]:
-    return [(view.leader_epoch, view.high_watermark) for view in views]
+lazy from streamlog.client.topic_metadata import TopicInfo
+lazy from streamlog.client.topics.table_rows import TableRows
+lazy from streamlog.client.topics.topic_records import TopicRecords
+lazy from streamlog.client.transact.work import TransactionWork
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.record import HeadersLike, Record
 
 
 def _own[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Let a method make the plain calls that its caller may not, as to register a schema."""
 
     @wraps(method)
-    def unguarded(self: TableTransaction, *arguments: Any, **options: Any) -> Any:
+    def unguarded(self: TableTransaction, /, *arguments: Any, **options: Any) -> Any:
         work = self._work
         if not work.is_open:
             raise IllegalStateError(
@@ -159,13 +50,13 @@ class TableTransaction:
 
     __slots__ = ("_work",)
 
-    def __init__(self, work: Work) -> None:
+    def __init__(self, work: TransactionWork) -> None:
         self._work = work
 
     @overload
-    def get(self, table: TopicInfo[K, V], key: K) -> V | None: ...
+    def get[K, V](self, table: TopicInfo[K, V], key: K) -> V | None: ...
     @overload
-    def get(self, table: TopicInfo[K, RowT | None], key: K, default: T) -> RowT | T: ...
+    def get[K, RowT, T](self, table: TopicInfo[K, RowT | None], key: K, default: T) -> RowT | T: ...
     @_own
     def get(self, table: TopicInfo[Any, Any], key: Any, default: Any = None) -> Any:
         """Return the value of a key as a new object, or `default` if it has no row. See `Topic.get`."""
@@ -178,16 +69,29 @@ class TableTransaction:
         return default if row is None or row.value is None else rows.value_of(row)
 
     @_own
-    def items(self, table: TopicInfo[K, RowT | None]) -> list[tuple[K, RowT]]:
+    def items[K, RowT](self, table: TopicInfo[K, RowT | None]) -> list[tuple[K, RowT]]:
         """Return the key and value of each row. Any other writer's change of the table is then a conflict."""
         rows = self._records(table).rows
-        found = self._work.scan(rows)
-        states = self._work.rows.items()
-        own = {key: state.written for (topic, key), state in states if state.written and topic == rows.topic}
-        return rows.decoded_items({**found, **own}.values())
+        return self._with_own_writes(rows, self._work.all_rows(rows))
 
     @_own
-    def write(
+    def find[K, RowT](self, table: TopicInfo[K, RowT | None], /, **fields: Any) -> list[tuple[K, RowT]]:
+        """Return the key and value of each row whose fields equal the given values. See `Topic.find`.
+
+        It is a conflict if another writer then adds, changes or removes a row that matches. Other rows may change.
+        """
+        rows = self._records(table).rows
+        search = rows.search(fields)
+        found = self._with_own_writes(rows, self._work.matching_rows(rows, search))
+        return [item for item in found if search.matches(item[1])]
+
+    def _with_own_writes(self, rows: TableRows, stored: dict[bytes, Record]) -> list[tuple[Any, Any]]:
+        states = self._work.rows.items()
+        own = {key: state.written for (topic, key), state in states if state.written and topic == rows.topic}
+        return rows.decoded_items({**stored, **own}.values())
+
+    @_own
+    def write[K, V](
         self, topic: TopicInfo[K, V] | str, value: V, key: K | None = None, headers: HeadersLike | None = None
     ) -> None:
         """Serialize a record now, and store it when the transaction commits. See `Topic.write`.
@@ -200,14 +104,14 @@ class TableTransaction:
         if not records.is_table:
             return work.add(Change(record))
         rows = records.rows
-        state = work.row(rows, rows.canonical_key(key))
-        if state.was_returned or rows.topic in work.scans:
+        state = work.row(rows, canonical := rows.canonical_key(key))
+        if state.was_returned or work.has_returned(rows.topic, canonical):
             record = rows.with_foreign_fields(state.written or state.stored.row, record)
         work.add(Change(record, state))
         state.written = record
 
     @_own
-    def schedule(
+    def schedule[K, V](
         self,
         queue: Any,
         topic: TopicInfo[K, V] | str,
@@ -253,8 +157,8 @@ class TableTransaction:
     def _records(self, topic: Handle[Any, Any] | str) -> TopicRecords:
         cluster = self._work.cluster
         blocking = cluster.topic(topic) if isinstance(topic, str) else getattr(topic, "_blocking", topic)
-        if not isinstance(blocking, Topic) or backend_of(records_of(blocking).cluster) is not backend_of(
-            cluster
-        ):
-            raise as_mistake(invalid_argument("topic", topic, "a topic of the cluster that runs transact()"))
-        return records_of(blocking)
+        if isinstance(blocking, Topic):
+            records = records_of(blocking)
+            if records.cluster is cluster or backend_of(records.cluster) is backend_of(cluster):
+                return records
+        raise as_mistake(invalid_argument("topic", topic, "a topic of the cluster that runs transact()"))

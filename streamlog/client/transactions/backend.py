@@ -12,10 +12,7 @@ Invariants:
     `exclusively`, because any thread may end the open transaction or close the producer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
@@ -31,14 +28,12 @@ from streamlog.errors import (
 )
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.backend import ProducerBackend
-    from streamlog.config import ProducerConfig
-    from streamlog.config.durations import Seconds
-    from streamlog.record import Record
-    from streamlog.runtime import Runtime
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.backend import ProducerBackend
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.config.durations import Seconds
+lazy from streamlog.record import Record
+lazy from streamlog.runtime import Runtime
 
 
 class TransactionBackend:

@@ -10,21 +10,16 @@ Invariants:
  3. Any thread may make an entry leave, because a transaction need not end in the thread that began it.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
+lazy from collections.abc import Sequence
 
-from streamlog.client.running_function import WRITE_ADVICE, check_outside_function
 from streamlog.errors import ClosedError, IllegalStateError, ProducerBusyError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from streamlog.client.transactions.sent_keys import SentKeys
-    from streamlog.config import ProducerConfig
-    from streamlog.runtime import Waiter
-    from streamlog.runtime.clock import Clock
+lazy from streamlog.client.running_function import WRITE_ADVICE, check_outside_function, running_function
+lazy from streamlog.client.transactions.sent_keys import SentKeys
+lazy from streamlog.config import ProducerConfig
+lazy from streamlog.runtime import Waiter
+lazy from streamlog.runtime.clock import Clock
 
 _TRANSACT_CALLS: Final = frozenset({"write()", "update()", "schedule()", "INSERT"})
 """The calls for which `transact` has a counterpart."""
@@ -73,6 +68,12 @@ class TransactionQueue:
         """Add an entry at the end, and make it the current context's entry."""
         _context_entries.set((*self._entries_of_other_queues(), entry))
         self._entries.append(entry)
+
+    def enter_alone(self, consumer: object, waiter: Waiter) -> Entry:
+        """Put the context into a block that has the rules of a transaction, but is none. Only one thread may use this."""
+        entry = Entry(self, None, consumer, waiter)
+        self.join(entry)
+        return entry
 
     def wait_ms(self, entry: Entry) -> int | None:
         """Return how long the entry may still wait for its latch, or None if its transaction may begin.
@@ -155,6 +156,8 @@ def check_outside_transaction(call: str, topic: str | None, *, is_row: bool = Fa
 
     `is_row` marks the `write` of a table's row. An asyncio method must call this in its task's context.
     """
+    if not (running_function.get() or _context_entries.get()):
+        return
     check_outside_function(call, WRITE_ADVICE)
     for queue in context_transactions():
         if queue.allowed_writes == "none":

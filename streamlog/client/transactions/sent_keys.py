@@ -4,23 +4,19 @@ A producer reports each batch that it opens. The keys are examined only if the t
 The commit then fails if one of its rows may be based on a read that was out of date.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.handles import declared_tables
 from streamlog.errors import IllegalStateError, RowConflictError
 from streamlog.record import Record
 from streamlog.runtime.nonblocking import check_may_block
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer_batch import ProducerBatch
-    from streamlog.client.reading.record_decoder import Spelling
-    from streamlog.client.topics.overwrites import Overwrites, RowRead
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.runtime import Lock
+lazy from streamlog.client.producing.producer_batch import ProducerBatch
+lazy from streamlog.client.reading.record_decoder import Spelling
+lazy from streamlog.client.topics.overwrites import Overwrites, RowRead
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.runtime import Lock
 
 BATCHES_MAX: Final = 32
 """The number of a table's batches above which only the keys and offsets of the written ones are kept."""

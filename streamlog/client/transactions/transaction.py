@@ -19,10 +19,9 @@ Invariants:
 Sources: Kafka KafkaProducer, TransactionManager; KIP-98, KIP-447, KIP-890.
 """
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Callable, Mapping
 
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -37,14 +36,9 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.errors.kept_errors import fresh_copy
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from streamlog.client.consuming.commits import Commits
-    from streamlog.client.transactions.backend import TransactionBackend
-    from streamlog.record import TopicPartition
-
+lazy from streamlog.client.consuming.commits import Commits
+lazy from streamlog.client.transactions.backend import TransactionBackend
+lazy from streamlog.record import TopicPartition
 
 FATAL = (ProducerFencedError, InvalidProducerIdMappingError)
 """Errors that make a producer unusable because another producer has taken its transactional ID."""

@@ -5,14 +5,11 @@ Invariants:
  2. A run compacts only the records that a table had before its readers were surveyed. A reader that starts during
     the run therefore misses nothing that is written after its start.
  3. Stalls are measured from the first run that finds a reader behind, so a hold never ends early.
- 4. Retention deletes a declared table's row only after its tombstone is committed, and no tombstone that is held.
+ 4. Retention deletes a table's row only after its tombstone is committed, and no tombstone that is held.
 """
-
-from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,7 +17,6 @@ from streamlog.broker.partitions.maintenance import PutCheckpoints
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
 from streamlog.cluster.holds.expiry import ExpiredRows, RowExpiry, remove_values
 from streamlog.cluster.holds.held_sizes import HeldSizes
-from streamlog.cluster.holds.moved_keys import MovedKeys
 from streamlog.cluster.holds.stalled_holds import StalledHolds
 from streamlog.cluster.holds.survey import (
     STALLS_KIND,
@@ -33,16 +29,15 @@ from streamlog.cluster.holds.survey import (
 from streamlog.cluster.partition_cleaning import ReadersUnknownError, has_expiring_rows
 from streamlog.core.table_holds import with_change
 from streamlog.errors import DiskFullError, StoreFullError, StreamlogError
-from streamlog.pitfalls.missed_changes import warn_of_missed_changes
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
-from streamlog.values.equal_keys import Identities, as_stored, key_identities
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.table_holds import Hold, TableReader
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.moved_keys import MovedKeys
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.table_holds import Hold, TableReader
+lazy from streamlog.pitfalls.missed_changes import warn_of_missed_changes
+lazy from streamlog.values.equal_keys import Identities, as_stored, key_identities
 
 
 class Limits:
@@ -88,7 +83,7 @@ class Limits:
         return is_held or self._moved.may_hide_row(self._number, key, timestamp)
 
 
-LimitsOf = Callable[["Partition"], Limits | None]
+type LimitsOf = Callable[["Partition"], Limits | None]
 
 
 class TableHolds:
@@ -196,7 +191,9 @@ class RunLimits:
         if table.topic_id not in self._expired:
             self._expired[table.topic_id] = self._expire(table, identities)
         expired = self._expired[table.topic_id]
-        holds = [] if self._is_vacuum else survey.holds(table, self._holds.stalls)
+        # Without compaction, expired values could not be removed from around a held tombstone.
+        has_holds = not self._is_vacuum and self._cluster.topic_config(table.name).compacts
+        holds = survey.holds(table, self._holds.stalls) if has_holds else []
         replicas = [replica for replica in _replicas(broker, table) if replica in self._ends]
         if oversized := self._holds.sizes.oversized(table, replicas, holds, self._is_short):
             for reader in oversized:
@@ -213,9 +210,9 @@ class RunLimits:
                 self._remove_held_values(table, replica, holds, rows)
 
     def _expire(self, table: TopicImage, identities: Identities) -> list[ExpiredRows] | None:
-        """Write the tombstones of a table's expired rows. Return None unless it is declared and has a retention."""
+        """Write the tombstones of a table's expired rows. Return None unless it has a retention."""
         config = self._cluster.topic_config(table.name)
-        if table.topic_id not in self._holds.catalogue.declared_keys or not has_expiring_rows(config):
+        if not has_expiring_rows(table, config):
             return None
         expiry = self._holds.expiry
         if not self._is_thorough and (self._is_short or expiry.is_resting(table)):

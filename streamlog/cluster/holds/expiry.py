@@ -1,4 +1,4 @@
-"""Write a tombstone for each expired row of a declared table, so that the readers of its changes delete the row too.
+"""Write a tombstone for each expired row of a table, so that the readers of its changes delete the row too.
 
     scan the partitions --> expired values without a later record --> conditional append --> retention may delete them
 
@@ -8,18 +8,14 @@ Invariants:
  2. Retention waits for the tombstones. If the store is too full for them, it goes first, and they follow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from streamlog.broker.partitions.maintenance import SwapCompacted
-from streamlog.broker.requests.api import Produce
-from streamlog.broker.requests.update_batches import RowCondition
+from streamlog.broker.requests.commits import Commit, RowConditions, TableRead
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
-from streamlog.cluster.holds.stored_batches import stored_batches, unaborted_batches
 from streamlog.cluster.holds.survey import is_outage, leader_replica
 from streamlog.errors import (
     DiskFullError,
@@ -30,12 +26,11 @@ from streamlog.errors import (
 )
 from streamlog.format.batch import seal_columnar
 from streamlog.storage.cleaner import SLICE_BYTES, CompactionPlan, Replacement
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.values.equal_keys import Identities
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.stored_batches import stored_batches, unaborted_batches
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.values.equal_keys import Identities
 
 ROWS_MAX: Final = 500_000
 """The number of expired rows that are kept in memory. A partition with more is scanned several times."""
@@ -239,18 +234,11 @@ class _Scan:
     def _append(self, keys: list[bytes]) -> bool:
         """Append tombstones unless one of their keys has been written. Return whether they were appended."""
         table, leader = self._table, self._leader
-        condition = RowCondition(
-            table.topic_id,
-            len(table.partitions),
-            self._epoch,
-            self._read_offset,
-            keys,
-            (self._now_ms, 0),
-            0,
-            0,
-        )
+        ends = [(leader.number, self._epoch, self._read_offset)]
+        read = TableRead(table.name, table.topic_id, len(table.partitions), ends, keys)
         batch = seal_columnar(keys, [None] * len(keys), timestamps=self._now_ms)
-        request = Produce([(table.name, leader.number, batch)], acks=1, condition=condition)
+        conditions = RowConditions([read], written=[], ticket=(self._now_ms, 0))
+        request = Commit([(table.name, leader.number, batch)], rows=conditions, acks=1)
         [produced] = leader.home.call(request, INTERNAL_WAIT_MS)
         if isinstance(produced.error, VersionConflictError):
             return False

@@ -4,18 +4,14 @@ Measuring those rows reads the whole table. It is done only if the unread record
 repeated only when the table has grown by enough to change the result.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from streamlog.cluster.holds.stored_batches import unaborted_batches
 from streamlog.core.table_holds import Hold, TableReader, excess_bytes
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.holds.stored_batches import unaborted_batches
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 RECHECK_MS: Final = 86_400_000
 """The time after which a table is measured again although it has not grown. Its live rows may have been deleted."""

@@ -7,20 +7,16 @@ spelling of it. Compaction never removes that value, so the row would return if 
 Memory is proportional to the number of tombstones, and one scan of the table serves all of its partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.holds.stored_batches import unaborted_batches
 from streamlog.cluster.holds.survey import is_outage, leader_replica
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.values.equal_keys import Identities
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.values.equal_keys import Identities
 
 SHORT_SCAN_BYTES_MAX: Final = 2 * 1024 * 1024
 """A short run has no time to scan a larger table, and does so only if it has gained partitions."""

@@ -1,18 +1,15 @@
 """Warn when a reader without progress has kept a table's replaced rows from being compacted for a week."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from shlex import quote
 
 from streamlog import pitfalls
-from streamlog.cluster.holds.stored_batches import unaborted_batches
 from streamlog.core.table_holds import STALLED_DAYS_MAX, STALLED_MS_MAX, Hold
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.holds.stored_batches import unaborted_batches
+lazy from streamlog.core.cluster.cluster_image import TopicImage
 
 DAY_MS: Final = 86_400_000
 WARNING_MS: Final = 7 * DAY_MS
@@ -65,8 +62,6 @@ class StalledHolds:
 
 
 def _warn(table: str, hold: Hold, days: int) -> None:
-    from shlex import quote
-
     reader = hold.reader
     noun = {"group": "groups", "queue": "queues"}.get(reader.kind, "streams")
     command = f"streamlog {noun} delete {quote(reader.name)}"

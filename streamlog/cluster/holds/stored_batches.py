@@ -1,18 +1,13 @@
 """Read a replica of a table for the cleaner, without delaying other threads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from streamlog.storage import log
 from streamlog.storage.aborted import aborted_between
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.cleaner import YIELD_EVERY_BYTES
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.format.batch import Batch
 
 
 def unaborted_batches(replica: Partition, start_offset: int = 0) -> Iterator[Batch]:

@@ -1,11 +1,9 @@
 """Find the tables of a directory, their readers, and the holds of those readers. Nothing is changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -19,19 +17,18 @@ from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, FLOW_TO
 from streamlog.core.table_holds import Hold, Offsets, Program, Stall, TableReader
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.storage import log
-from streamlog.storage.aborted import aborted_between
 from streamlog.storage.cleaned_transactions import CleanedTransactions
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
 from streamlog.values.descriptions import TABLE, Description, merged
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
-    from streamlog.core.share.share_events import ShareGroupView
-    from streamlog.record import OffsetAndMetadata, TopicPartition
-    from streamlog.storage.env import Environment
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.groups import StoredGroups
+lazy from streamlog.core.cluster.cluster_image import ClusterImage, TopicImage
+lazy from streamlog.core.share.share_events import DescribeShareGroup, ShareGroupView
+lazy from streamlog.record import OffsetAndMetadata, TopicPartition
+lazy from streamlog.storage.aborted import aborted_between
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.env_transactions import Snapshot
 
 STALLS_KIND: Final = (1 << 32) + 1
 """The checkpoint kind of the stalls, in log 0 of the metadata store. It follows that of the cleaner's schedule."""
@@ -224,7 +221,6 @@ class OwnerSurvey(Survey):
         return [leader_replica(self._cluster, topic, number) for number in numbers]
 
     def _queues(self) -> Iterator[tuple[str, ShareGroupView]]:
-        from streamlog.core.share.share_events import DescribeShareGroup
 
         def describe(machine: Any) -> Any:
             [(_, view)] = machine.handle(DescribeShareGroup(), 0, 0).replies
@@ -245,8 +241,6 @@ class StoredSurvey(Survey):
         super().__init__(cluster, cluster.image(), read_catalogue(cluster, Catalogue({})))
 
     def _commits(self) -> Iterator[tuple[str, Mapping[TopicPartition, OffsetAndMetadata]]]:
-        from streamlog.cluster.readonly.groups import StoredGroups
-
         topics = self._cluster.topics
         for group in StoredGroups(self._cluster).groups():
             yield group.group_id, group.machine.current_offsets(None, topics)

@@ -11,12 +11,11 @@ Invariants:
  3. A directory with a missing, stale, foreign or unreadable store is not copied.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from glob import escape
+lazy from shutil import rmtree
 
 from streamlog.cluster.readonly.owned_stores import with_owned_stores
 from streamlog.cluster.readonly.stores import audit_snapshots
@@ -29,10 +28,8 @@ from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import failed, is_new, sync_directory
 from streamlog.storage.format_file import overwrite_format, read_existing_format, read_format
 from streamlog.storage.timelines import new_timeline, read_timelines, write_timelines
-
-if TYPE_CHECKING:
-    from streamlog.broker.controller.store_audit import Fault
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.broker.controller.store_audit import Fault
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 def backup_owned(cluster: BrokerCluster, path: Path) -> None:
@@ -85,8 +82,6 @@ def backup_environments(
         platform.replace(partial, path)
         sync_directory(path.parent)
     except BaseException as error:
-        from shutil import rmtree
-
         rmtree(partial, ignore_errors=True)
         if isinstance(error, OSError) and not isinstance(error, StorageError):
             raise failed(f"back up into {path}", path, error) from error
@@ -95,9 +90,6 @@ def backup_environments(
 
 def _sweep(path: Path) -> None:
     """Remove partial copies of `path` left by killed processes. Locked copies are in use and are kept."""
-    from glob import escape
-    from shutil import rmtree
-
     for left in path.parent.glob(f"{escape(path.name)}.partial-[0-9]*"):
         try:
             if read_format(left) is None:

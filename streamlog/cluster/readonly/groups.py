@@ -5,31 +5,27 @@ members in its last record only if they belong to the directory's current owner 
 for writing) or to a live guest. Members of a killed process are omitted, because the next owner would drop them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 import msgspec
 
 from streamlog.broker.partitions.log_fold import LogFold, no_pause
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
-from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.group.group_records import decode_key
 from streamlog.core.group.group_state import GroupLimits, GroupView, Member
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.storage import guests
-
-if TYPE_CHECKING:
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.core.group.group_machine import GroupMachine
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.core.coordinator_partition import coordinator_partition
+lazy from streamlog.core.group.group_machine import GroupMachine
+lazy from streamlog.storage import guests
 
 
 class StoredGroup(msgspec.Struct, frozen=True):
     """The current state of a group according to its log."""
 
     group_id: str
-    machine: GroupMachine
+    machine: "GroupMachine"
     view: GroupView
 
 
@@ -58,8 +54,6 @@ class GroupsFold(LogFold):
             return  # a record type that this version does not know
         machine = self.machines.get(decoded.group_id)
         if machine is None:
-            from streamlog.core.group.group_machine import GroupMachine
-
             machine = self.machines[decoded.group_id] = GroupMachine(
                 decoded.group_id, GroupLimits(), "", _no_new_member
             )

@@ -11,22 +11,17 @@ Source: the log matching property (Raft, 5.3): logs that have a batch with the s
 up to that batch.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from streamlog.core.replica.leadership import effective_min_isr
 from streamlog.errors import CorruptRecordError
 from streamlog.storage import log
 from streamlog.storage.recovery import sync_journal
-
-if TYPE_CHECKING:
-    from streamlog.cluster.readonly.stores import Stores
-    from streamlog.core.cluster.cluster_image import PartitionImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.cluster.readonly.stores import Stores
+lazy from streamlog.core.cluster.cluster_image import PartitionImage
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.storage.env_transactions import Snapshot
 
 
 def acknowledged_bound(image: PartitionImage, min_insync_replicas: int, end_of: Callable[[int], int]) -> int:

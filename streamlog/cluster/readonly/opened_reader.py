@@ -4,22 +4,18 @@ The stores belong to the process's one reader of the directory. Each opening has
 symbolic link that is switched concerns only those that used the link.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.runtime.clock import monotonic_seconds
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.stores import Stores
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.stores import Stores
+lazy from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.core.replica.replica import ReplicaState
 
 CHECK_SECONDS: Final = 0.005
 """The interval at which reads check the directory. It is real time even in a simulation, whose files are real."""
-
-ResultT = TypeVar("ResultT")
 
 
 class OpenedReader(ClusterReader):
@@ -48,12 +44,25 @@ class OpenedReader(ClusterReader):
         if monotonic_seconds() >= self._next_check_seconds or not self.directory.is_at(self.given_location):
             self.check_current()
 
-    def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
+    def _check_if_due(self) -> None:
         if self.closed:
             self.raise_closed()
         if monotonic_seconds() >= self._next_check_seconds:
             self.check_current()
+
+    def with_stores[ResultT](self, action: Callable[[Stores], ResultT]) -> ResultT:
+        self._check_if_due()
         return self.shared.with_stores(action)
+
+    # These two methods can answer from a cache, without `with_stores`.
+
+    def image(self) -> ClusterImage:
+        self._check_if_due()
+        return super().image()
+
+    def topic_views(self, name: str) -> tuple[str, Sequence[ReplicaState]]:
+        self._check_if_due()
+        return super().topic_views(name)
 
     def check_usable(self) -> None:
         if self.closed:

@@ -1,24 +1,19 @@
 """Access all stores of a cluster that is open in this process, including those of stopped brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 from streamlog.broker.controller.store_audit import Audit, Fault, open_existing
 from streamlog.cluster.readonly.stores import audit_environments
 from streamlog.errors import ClosedError, IllegalStateError
 from streamlog.storage.env import Environment
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 ATTEMPTS_MAX: Final = 20
 """The limit on attempts. An action is retried if a starting or stopping broker closes its store."""
 
-ResultT = TypeVar("ResultT")
-Action = Callable[[dict[int, Environment], dict[int, Fault]], ResultT]
+type Action[ResultT] = Callable[[dict[int, Environment], dict[int, Fault]], ResultT]
 
 
 def with_owned_stores[ResultT](cluster: BrokerCluster, action: Action[ResultT]) -> ResultT:

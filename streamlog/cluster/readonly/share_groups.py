@@ -1,9 +1,7 @@
 """The state of share groups for read-only clusters, read from their log up to the high watermark."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from streamlog.broker.partitions.log_fold import LogFold, no_pause
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
@@ -12,10 +10,8 @@ from streamlog.core.share.share_events import DescribeShareGroup, ShareGroupView
 from streamlog.core.share.share_machine import ShareMachine
 from streamlog.core.share.share_records import decode_key
 from streamlog.storage import guests
-
-if TYPE_CHECKING:
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.core.share.share_state import ShareMember
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.core.share.share_state import ShareMember
 
 
 class _GroupsFold(LogFold):

@@ -5,11 +5,8 @@ writing (the owner), because LMDB allows only one environment per file in a proc
 the metadata log into a cluster image, which a reader does whenever that log has grown.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.broker.controller.metadata import METADATA_LOG_ID, fold_image
 from streamlog.broker.controller.store_audit import (
@@ -23,15 +20,13 @@ from streamlog.config import ClusterConfig
 from streamlog.core.cluster.cluster_image import ClusterImage
 from streamlog.errors import ClosedError, CorruptRecordError, CorruptStoreError, UnsupportedFormatError
 from streamlog.storage import log
-from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.filesystem import can_register_reader
 from streamlog.storage.permissions import give_away
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.storage.backup import consistent_snapshots
 
 
 class Stores:
@@ -48,6 +43,7 @@ class Stores:
         "opened_commit",
         "owner",
         "unopened",
+        "_visible_commits",
     )
 
     def __init__(
@@ -66,6 +62,7 @@ class Stores:
         self.owner: BrokerCluster | None = None  # set if the environments are borrowed
         self.opened_commit = -1  # the metadata store's commit id, read before opening the other stores
         self._marks: tuple[int, ...] = ()
+        self._visible_commits: tuple[int, ...] = ()
         self._audit = Audit() if self.borrowed else None  # an owner audits each store that it opens
 
     def broker(self, broker_id: int) -> Environment:
@@ -101,13 +98,25 @@ class Stores:
         if self.opened_commit != visible_commit(self.metadata):
             raise ClosedError("the cluster's owner may have restored a store since this reader opened it")
 
-    def marks(self) -> tuple[int, ...]:
-        """Return a value that changes with every commit of the owner."""
-        return visible_commit(self.metadata), *(visible_commit(e) for e in self.brokers.values())
+    def sole_broker(self, image: ClusterImage) -> int | None:
+        """Return the ID of the cluster's only broker if its store is sound and open, so that it serves every read."""
+        audit = self._audit
+        if len(image.brokers) != 1 or audit is None or audit.faults or audit.lagging:
+            return None
+        [broker_id] = image.brokers
+        return broker_id if self.owner is None or self.owner.brokers else None
 
-    def newest_marks(self) -> tuple[int, ...]:
-        """Return marks that may include a commit that is not visible yet. This is faster than `marks`."""
-        return tuple(map(Environment.last_transaction_id, (self.metadata, *self.brokers.values())))
+    def marks(self) -> tuple[int, ...]:
+        """Return a value that changes with every commit of the owner. A snapshot is opened only after a commit."""
+        environments = self.metadata, *self.brokers.values()
+        known = self._visible_commits or (-1,) * len(environments)
+        marks = self._visible_commits = tuple(
+            [
+                mark if environment.is_at(mark) else visible_commit(environment)
+                for environment, mark in zip(environments, known, strict=True)
+            ]
+        )
+        return marks
 
     def has_lost_commits(self) -> bool:
         """Return whether a store's latest commit is older than at the previous call, which no owner causes."""

@@ -1,15 +1,9 @@
 """The state of transactional ids for read-only clusters, read from their log up to the high watermark."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.partitions.log_fold import LogFold
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.transaction.transaction import TransactionState, decode_key, decode_value
-
-if TYPE_CHECKING:
-    from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.cluster.readonly.reader import ClusterReader
 
 
 def stored_transactions(cluster: ClusterReader) -> dict[str, TransactionState]:

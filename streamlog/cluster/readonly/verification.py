@@ -11,8 +11,6 @@ one or by none. Corruption is reported, not raised. A log that belongs to no top
 problem: it is left by a deletion that is in progress or was interrupted, and the owner removes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import islice, pairwise
@@ -70,7 +68,7 @@ class ProgressReport(msgspec.Struct, frozen=True):
     total_bytes: int
 
 
-ProgressCallback = Callable[[ProgressReport], object]
+type ProgressCallback = Callable[[ProgressReport], object]
 
 
 class Orphan(msgspec.Struct, frozen=True):

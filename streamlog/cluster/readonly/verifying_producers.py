@@ -5,8 +5,6 @@ entry in the index of aborted transactions must refer to an abort marker of the 
 transaction and no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -26,7 +24,7 @@ from streamlog.storage.keys import CheckpointKind
 HEADERS_MAX: Final = 4096
 """The number of headers read per snapshot."""
 
-Finding = tuple[str, object, object]
+type Finding = tuple[str, object, object]
 """A problem, as (description, expected, actual)."""
 
 

@@ -3,8 +3,6 @@
 The checkpoint must contain exactly the latest value of each key below the checkpoint's offset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

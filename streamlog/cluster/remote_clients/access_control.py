@@ -4,10 +4,7 @@ create_acls, delete_acls --metadata log turn--> `AclsChanged` --> image --> `aut
 alter_credentials --metadata log turn--> `ScramCredentialsChanged` --> image --> listener authentication
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.broker.controller.metadata import Decide
 from streamlog.core.access.acls import CLUSTER_NAME as CLUSTER_NAME
@@ -20,9 +17,7 @@ from streamlog.core.access.authorizer import Authorizer as Authorizer
 from streamlog.core.access.scram_credentials import decide_alter, describe
 from streamlog.core.cluster.access_records import ScramCredential as ScramCredential
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 def create_acls(cluster: BrokerCluster, acls: Sequence[Acl]) -> list[StreamlogError | None]:

@@ -3,10 +3,7 @@
 alter_client_quotas --metadata log turn--> `ClientQuotasChanged` --> image --> `throttling_of(cluster)`
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.broker.controller.metadata import Decide
 from streamlog.core.access.client_quotas import CONSUMER_BYTE_RATE as CONSUMER_BYTE_RATE
@@ -17,9 +14,7 @@ from streamlog.core.access.client_quotas import decide_alter
 from streamlog.core.access.throttling import Throttling as Throttling
 from streamlog.core.access.throttling import Usage as Usage
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 def alter_client_quotas(

@@ -1,21 +1,27 @@
 """Admit to a server without authentication only the users who may open the cluster's directory."""
 
-from __future__ import annotations
-
 from typing import Any
 
+from streamlog.errors import ListenerError
 from streamlog.runtime import INFO, WARNING, Logger
+from streamlog.runtime.platform import IS_LINUX
 from streamlog.runtime.platform.loopback_peers import can_name_peers, peer_user_id
 from streamlog.storage.permissions import may_open
 
 
 class LocalUsers:
-    """The check of one server on a loopback address. Where the system cannot name a peer, it admits everyone."""
+    """The check of one server on a loopback address. On other systems than Linux, it admits everyone."""
 
     def __init__(self, location: str, server: str) -> None:
+        """Create the check. Raise `ListenerError` if Linux cannot make it."""
+        self._is_possible = can_name_peers()
+        if IS_LINUX and not self._is_possible:
+            raise ListenerError(
+                f"{server} cannot find out which local user connects, because this system hides that; pass users= "
+                "(--users FILE), or insecure=True (--insecure) to admit all local users"
+            )
         self._location = location
         self._server = server
-        self._is_possible = can_name_peers()
         self._refused: set[int | None] = set()
 
     def admits(self, own: tuple[Any, ...], peer: tuple[Any, ...]) -> bool:

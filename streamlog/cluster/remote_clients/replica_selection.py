@@ -7,15 +7,9 @@ change, so a consumer does not keep reading from a follower that has fallen out 
 Source: KIP-392, Kafka RackAwareReplicaSelector, ReplicaManager.findPreferredReadReplica.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.errors import ReplicaNotAvailableError, UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 
 def nearest_replica(cluster: BrokerCluster, leader: Partition, rack: str, offset: int) -> Partition:

@@ -9,9 +9,9 @@ are those of Kafka's Fetch and ListOffsets.
 Sources: Kafka ReplicaManager.fetchMessages, Partition.fetchRecords, fetchOffsetForTimestamp; KIP-74, KIP-320.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from base64 import urlsafe_b64encode
+lazy from hashlib import blake2b
 
 import msgspec
 
@@ -38,19 +38,24 @@ from streamlog.format.batch import MAGIC_V2, parse_batch
 from streamlog.record import OffsetAndTimestamp
 from streamlog.storage import log
 from streamlog.storage.keys import BATCH_START
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.controller.metadata import MetadataLog
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.broker.requests.api import CreatePartitions, CreateTopic
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.core.share.share_events import ConfigureShareGroup
-    from streamlog.core.share.share_state import ShareSettings
-    from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env import Environment
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.controller.metadata import METADATA_LOG_ID, MetadataLog
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.broker.requests.api import CreatePartitions, CreateTopic
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.cluster.topic_changes import (
+    decide_add_partitions,
+    decide_change_config,
+    decide_create_topic,
+    validate_topic_name,
+)
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.core.share.share_events import ConfigureShareGroup
+lazy from streamlog.core.share.share_machine import ShareMachine
+lazy from streamlog.core.share.share_state import ShareSettings
+lazy from streamlog.storage.cleaned_transactions import AbortedTransaction
+lazy from streamlog.storage.env import Environment
+lazy from streamlog.storage.env_transactions import Snapshot
 
 MAGIC_AT: Final = BATCH_START + 16
 NO_EPOCH: Final = -1
@@ -61,10 +66,10 @@ CONVERTED_BYTES_MAX: Final = 1024 * 1024
 class EncodedRead(msgspec.Struct, frozen=True):
     """Whole batches in Kafka's layout. The first may contain records below the requested offset."""
 
-    view: ReplicaState
+    view: "ReplicaState"
     batches: list[bytes]
     size_bytes: int
-    aborted: list[AbortedTransaction] | None
+    aborted: "list[AbortedTransaction] | None"
     """For read_committed consumers, the aborted transactions whose records must be skipped."""
     is_converted: bool = False
     """Whether any batch was converted from the columnar layout, which costs about 1 us per record."""
@@ -203,15 +208,11 @@ def offset_at(
 
 def check_name(name: str) -> None:
     """Raise InvalidTopicError if `name` is not a valid topic name."""
-    from streamlog.core.cluster.topic_changes import validate_topic_name
-
     validate_topic_name(name)
 
 
 def check_new_topic(metadata: MetadataLog, create: CreateTopic) -> tuple[int, int]:
     """Validate a topic creation without performing it. Return the partition and replica counts."""
-    from streamlog.core.cluster.topic_changes import decide_create_topic
-
     _, image = metadata.copy_image()
     made = decide_create_topic(
         image, create.name, "", *metadata.counts_of(create), create.config, create.assignments
@@ -221,16 +222,12 @@ def check_new_topic(metadata: MetadataLog, create: CreateTopic) -> tuple[int, in
 
 def check_new_partitions(metadata: MetadataLog, create: CreatePartitions) -> None:
     """Validate a request to add partitions without performing it."""
-    from streamlog.core.cluster.topic_changes import decide_add_partitions
-
     _, image = metadata.copy_image()
     decide_add_partitions(image, create.name, create.total, create.assignments)
 
 
 def check_topic_changes(cluster: BrokerCluster, name: str, changes: dict[str, str | None]) -> None:
     """Validate a change of a topic's options without performing it."""
-    from streamlog.core.cluster.topic_changes import decide_change_config
-
     changed = decide_change_config(cluster.metadata.image, name, changes)
     error = TopicConfig.inherited(cluster.config).contradiction(changed.config)
     if error is not None:
@@ -239,8 +236,6 @@ def check_topic_changes(cluster: BrokerCluster, name: str, changes: dict[str, st
 
 def check_share_options(group_id: str, settings: ShareSettings, event: ConfigureShareGroup) -> None:
     """Validate a change of a share group's options without performing it."""
-    from streamlog.core.share.share_machine import ShareMachine
-
     machine = ShareMachine(group_id)
     machine.state = msgspec.structs.replace(machine.state, settings=settings)
     [(_, reply)] = machine.handle(event, 0, 0).replies
@@ -254,11 +249,6 @@ def cluster_id(environment: Environment) -> str:
     It is a hash of the metadata log's first batch, which is unique to the directory. `environment` must be
     the one that holds the metadata log.
     """
-    from base64 import urlsafe_b64encode
-    from hashlib import blake2b
-
-    from streamlog.broker.controller.metadata import METADATA_LOG_ID
-
     with environment.snapshot() as snapshot:
         _, first = next(log.iterate_values(snapshot, METADATA_LOG_ID))
         return urlsafe_b64encode(blake2b(first, digest_size=16).digest()).decode().rstrip("=")

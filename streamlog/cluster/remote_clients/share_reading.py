@@ -5,13 +5,11 @@
 The progress may be out of date. That only changes the size of a delivery, because the coordinator decides.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -33,12 +31,10 @@ from streamlog.errors import CorruptRecordError, InvalidRecordError, OffsetNotAv
 from streamlog.format.batch import MAGIC_V2, parse_batch, parse_header
 from streamlog.storage.keys import BATCH_START
 from streamlog.storage.log import iterate_values
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.storage.env_transactions import Snapshot
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.storage.env_transactions import Snapshot
 
 BATCHES_MAX: Final = 2_000
 """The number of batches of one partition that a plan inspects, so that it does not delay other clients."""

@@ -1,7 +1,5 @@
 """Convert stored batches for Kafka clients."""
 
-from __future__ import annotations
-
 from streamlog.format.batch import Batch, Codec
 from streamlog.format.batch_header import MAGIC_COLUMNAR, TRANSACTIONAL
 

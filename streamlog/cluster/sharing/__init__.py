@@ -9,5 +9,5 @@ its writes to the host over a link.
 | `transport`, `sockets`, `memory` | connections: a Unix socket, or queues in a simulation |
 | `server`, `handlers` | the thread on the socket, and requests that are relayed to other processes |
 | `host`, `routing`, `commit_delay`, `calls`, `host_watches`, `departures` | the owner's side |
-| `guest`, `link`, `guest_groups`, `guest_transactions`, `guest_watches` | a guest's side |
+| `guest`, `link`, `lanes`, `guest_groups`, `guest_transactions`, `guest_watches` | a guest's side |
 """

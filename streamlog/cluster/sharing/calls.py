@@ -4,20 +4,17 @@ A guest repeats a call whose reply was lost. Calls that change a topic name its 
 a newer topic of the same name, and an error that only shows that the first attempt succeeded is ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests import api
-from streamlog.cluster import coordinator_client, share_groups
+from streamlog.cluster import coordinator_client
 from streamlog.cluster.dynamic_config import alter_config
-from streamlog.cluster.replica_logs import copies_in_progress
 from streamlog.core.cluster.topic_changes import check_topic_id
 from streamlog.errors import (
     ElectionNotNeededError,
@@ -29,10 +26,12 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.sharing.frames import Call
+lazy from streamlog.broker.controller.controller import ElectLeaders, Reassign
+lazy from streamlog.cluster import lifecycle, share_groups
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
+lazy from streamlog.cluster.replica_logs import copies_in_progress
+lazy from streamlog.cluster.sharing.frames import Call
 
 PRODUCER_IDS: Final = 16
 """The number of producer ids that a guest reserves, so that a first `send` need not wait for the owner."""
@@ -137,24 +136,18 @@ def _committed(brokers: BrokerCluster, _: bool, group_id: str, keys: list[Any] |
 
 
 def _add_broker(brokers: BrokerCluster, is_repeat: bool, count_before: int) -> int:
-    from streamlog.cluster import lifecycle
-
     if is_repeat and len(brokers.metadata.image.brokers) > count_before:
         return count_before
     return lifecycle.add(brokers)
 
 
 def _reassign(brokers: BrokerCluster, is_repeat: bool, topic: str, topic_id: str, assignment: Any) -> None:
-    from streamlog.broker.controller.controller import Reassign
-
     check_topic_id(brokers.metadata.image, topic, topic_id)
     with suppress(*[NoReassignmentInProgressError] if is_repeat else []):
         brokers.control(Reassign(topic, assignment))
 
 
 def _elect_leaders(brokers: BrokerCluster, is_repeat: bool, keys: list[Any] | None, election: str) -> None:
-    from streamlog.broker.controller.controller import ElectLeaders
-
     with suppress(*[ElectionNotNeededError] if is_repeat else []):
         brokers.control(ElectLeaders(keys, election))
 
@@ -166,8 +159,6 @@ def _alter_config(brokers: BrokerCluster, _: bool, changes: Any, broker_id: int 
 def _alter_client_quotas(
     brokers: BrokerCluster, _: bool, quotas: Any, user: str | None, client_id: str | None
 ) -> None:
-    from streamlog.cluster.remote_clients.client_quotas import Alteration, alter_client_quotas
-
     (error,) = alter_client_quotas(brokers, [Alteration(user, client_id, quotas)])
     if error is not None:
         raise error
@@ -200,6 +191,7 @@ CALLS: Final = {
     "copies_in_progress": _Known(
         lambda brokers, _, topics: copies_in_progress(brokers, topics), tuple[list[str]]
     ),
+    "has_open_transaction": _Known(lambda brokers, _, name: brokers.has_open_transaction(name), tuple[str]),
     "group": _Known(_group, tuple[str], only_reads=True),
     "groups": _Known(_groups),
     "share_groups": _Known(lambda brokers, _: share_groups.group_names(brokers)),

@@ -9,8 +9,6 @@ Invariants:
  2. A guest that was awaited in vain is not awaited after its next commits, with exponential backoff.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SYNC_US_MIN: Final = 500
@@ -46,6 +44,10 @@ class CommitDelay:
             self._awaited.remove(writer)
             if self._has_waited:
                 writer.backoff = writer.backoff * 7 // 8
+
+    def excuse(self, writer: Writer) -> None:
+        """Do not await a guest after the next commit, because that commit may leave its request unanswered."""
+        self._arrived.discard(writer)
 
     def wait_ms(self, now_us: int) -> int:
         """Return how long the host should wait for more guests' requests before it commits, or 0 to commit now."""

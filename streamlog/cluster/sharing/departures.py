@@ -7,25 +7,23 @@ A guest that is merely stopped or reconnecting keeps its lock, so it never loses
 deleted last, so the next owner repeats an interrupted cleanup. Static members keep their sessions (KIP-345).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Tick, wait_until_processed
-from streamlog.cluster import coordinator_client, share_groups
+from streamlog.cluster import coordinator_client
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.group.group_events import LeaveGroup, LeavingMember
 from streamlog.core.group.group_records import client_host_of
 from streamlog.core.share.share_events import EndProcess
 from streamlog.errors import StreamlogError
 from streamlog.storage import guests
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster import share_groups
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.transaction.transaction import State
 
 CHECK_MS_MAX: Final = 128
 RETRY_MS: Final = 50
@@ -103,8 +101,6 @@ class Departures:
                 brokers.call_group(group_id, LeaveGroup(token=0, members=leaving))
 
     def _abort(self, transactional_id: str, incarnation: str) -> None:
-        from streamlog.core.transaction.transaction import State
-
         brokers = self._brokers
         if TRANSACTION_STATE_TOPIC not in brokers.topics:
             return

@@ -1,11 +1,8 @@
 """A guest's lookups of consumer groups, which the owner's coordinators answer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from streamlog.broker.coordinators.offset_commits import check_stable
 from streamlog.cluster.readonly.groups import StoredGroups
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.guest_watches import RemoteGroup
@@ -14,10 +11,9 @@ from streamlog.core.group.group_state import GroupView
 from streamlog.core.kafka_types import is_storable
 from streamlog.errors import InvalidGroupIdError, StreamlogTimeoutError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.cluster.sharing.guest import Guest
+lazy from streamlog.broker.coordinators.offset_commits import check_stable
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.cluster.sharing.guest import Guest
 
 ACCEPTANCE_MS_MAX: Final = 200
 """The longest wait for the coordinator to confirm that it has a request. `poll(0)` must not hang on a stopped owner."""

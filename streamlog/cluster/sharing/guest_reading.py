@@ -11,32 +11,27 @@ LMDB allows one environment per file in a process, so the stores belong to the p
 directory, which all its guests and read-only clusters use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.broker.partitions.partition import load_epochs
-from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.partitions import ReaderPartition
-from streamlog.cluster.readonly.reader import ClusterReader
-from streamlog.core.replica.leadership import Leadership
+from streamlog.cluster.readonly.reader import ClusterReader, StoreCommits
 from streamlog.errors import ClosedError, LeaderNotAvailableError, NetworkError, NotLeaderOrFollowerError
 from streamlog.metrics import Meter
+lazy from streamlog.broker.partitions.partition import Partition
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.readonly.high_watermark import replicated_end
+lazy from streamlog.cluster.readonly.stores import Stores
+lazy from streamlog.config import ClusterConfig
+lazy from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
+lazy from streamlog.core.replica.leadership import Leadership
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.runtime import Runtime
+lazy from streamlog.storage.env_transactions import Snapshot
 
-if TYPE_CHECKING:
-    from streamlog.broker.partitions.partition import Partition
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.readonly.stores import Stores
-    from streamlog.config import ClusterConfig
-    from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.runtime import Runtime
-    from streamlog.storage.env_transactions import Snapshot
-
-ResultT = TypeVar("ResultT")
 READ_METRICS: Final = (
     "BytesOutPerSec",
     "MessagesOutPerSec",
@@ -85,7 +80,7 @@ class GuestReader(ClusterReader):
         """
         raise NotImplementedError
 
-    def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
+    def with_stores[ResultT](self, action: Callable[[Stores], ResultT]) -> ResultT:
         if self.closed:
             self.raise_closed()
         try:
@@ -110,9 +105,9 @@ class GuestReader(ClusterReader):
 
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return the object for reading a partition. A cached one is replaced if the leader epoch has changed since."""
-        image = self.topic(topic)
+        image = self.image().topic(topic)
         partition = self.partition_in(image, number)
-        if partition.state.leader_epoch < image.partition(number).leader_epoch:
+        if partition.state.leader_epoch < image.partitions[number].leader_epoch:
             self.drop_partition(partition)
             return super().partition(topic, number)
         if self.has_replicas:  # raises if the leader is a broker of this process, and is down
@@ -156,10 +151,10 @@ class GuestReader(ClusterReader):
             )
         return view, snapshot
 
-    def views(self, partitions: Sequence[Any]) -> list[ReplicaState | None]:
+    def read_views(self, partitions: Sequence[Any]) -> tuple[list[ReplicaState | None], StoreCommits]:
         if self.has_replicas:
             self._update_watermarks(partitions)
-        return super().views(partitions)
+        return super().read_views(partitions)
 
     def _update_watermarks(self, partitions: Sequence[Partition]) -> None:
         topics, degraded = self.topics, []

@@ -7,10 +7,8 @@ If the reply to such a frame is lost after the commit, the resent batches are re
 bumped the producer's epoch. They are then looked up in the log, so that their futures still succeed.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -18,11 +16,10 @@ from streamlog.broker.requests import api
 from streamlog.cluster.coordinator_client import ReplicationStartedError, retry_coordinator
 from streamlog.errors import StreamlogError, TransactionAbortableError
 from streamlog.format.batch_header import LOG_APPEND_TIME
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.cluster.sharing.guest import Guest
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.partitions.producer_states import intact_headers
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.cluster.sharing.guest import Guest
+lazy from streamlog.format.batch import Batch
 
 REMEMBERED_MAX: Final = 10_000
 
@@ -144,8 +141,6 @@ class GuestTransactions:
         ]
 
     def _find(self, topic: str, number: int, batch: Batch) -> api.Produced | None:
-        from streamlog.broker.partitions.producer_states import intact_headers
-
         epoch, log_ends = self._committing.get(batch.producer_id, (-1, {}))
         if epoch != batch.producer_epoch or not log_ends:
             return None

@@ -5,19 +5,15 @@ record without waiting for the host. Only sleeping consumers need to be notified
 partition only when a consumer is about to sleep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.cluster.readonly.partitions import PollingWatcher, ReaderPartition
 from streamlog.cluster.sharing import frames
 from streamlog.core.group.group_state import GroupState, GroupView
-
-if TYPE_CHECKING:
-    from streamlog.cluster.readonly.reader import ClusterReader
-    from streamlog.runtime import Runtime
+lazy from streamlog.cluster.readonly.reader import ClusterReader
+lazy from streamlog.runtime import Runtime
 
 SLEEP_MS_MAX: Final = 1_000
 """The longest that a consumer sleeps before it checks the stores itself, in case the owner is suspended."""

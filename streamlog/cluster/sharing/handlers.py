@@ -1,7 +1,5 @@
 """The functions with which one process answers relayed requests, and the threads that run slow work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -13,7 +11,7 @@ from streamlog.runtime import Runtime, Task
 
 ANSWER_BYTES_MAX: Final = 256 * 1024 * 1024
 
-Handler = Callable[[dict[str, Any]], Any]
+type Handler = Callable[[dict[str, Any]], Any]
 
 
 class Workers:

@@ -5,19 +5,15 @@ partitions is reported only when the guest has asked with `Listen`, which it doe
 All methods except the waiters' `set` run in the host's thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from streamlog.cluster.sharing import frames
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.watching import Watch, Watched, Watcher
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.core.group.group_state import GroupView
-    from streamlog.runtime import Waiter
+lazy from streamlog.broker.turns.watching import Watch, Watched, Watcher
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.core.group.group_state import GroupView
+lazy from streamlog.runtime import Waiter
 
 
 class _Alarm:

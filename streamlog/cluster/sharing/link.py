@@ -16,17 +16,17 @@ Invariants:
 If this process runs the brokers, batches go straight into their inboxes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from streamlog.broker.requests import api
+from streamlog.broker.requests.commits import Commit
 from streamlog.broker.turns.pending import Pending
+from streamlog.cluster.deliveries import in_doubt
 from streamlog.cluster.sharing import frames, routing
 from streamlog.errors import (
     ClosedError,
@@ -38,10 +38,8 @@ from streamlog.errors import (
 )
 from streamlog.errors.kept_errors import drop_frames, fresh_copy, indefinite_copy
 from streamlog.runtime import ERROR, Logger, Runtime, Task, interrupts_lock_holder, prefork
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.sharing.transport import Connection, Poller
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.sharing.transport import Connection, Poller
 
 WAIT_POLL_MS: Final = 50
 """A waiting thread rechecks its request at this interval, in case an interrupt such as Ctrl-C lost its wake-up."""
@@ -270,6 +268,8 @@ class Link:
                 ],
                 None if end is None else frames.coordinate(*end),
             )
+        elif type(request) is Commit:
+            frame = frames.commit_frame(number, request)
         elif type(request) is frames.Call:
             frame = frames.Call(number, request.name, request.arguments, pending.token > 1)
         elif type(request) is frames.AwaitAccepted:
@@ -399,9 +399,10 @@ class Link:
             return
         for produced in results:
             if produced.error is not None:
-                results = self._client.corrected(pending.request, results)  # type: ignore[arg-type]
+                if type(pending.request) is api.Produce:
+                    results = self._client.corrected(pending.request, results)
                 if pending.token > 1:
-                    results = [_in_doubt(result) for result in results]
+                    results = [in_doubt(result) for result in results]
                 break
         self._complete(number, results, None)
 
@@ -575,11 +576,3 @@ def _is_abandoned(pending: Pending) -> bool:
 
 def _deletes_group(request: object) -> bool:
     return type(getattr(request, "event", None)).__name__ in ("DeleteGroup", "DeleteShareGroup")
-
-
-def _in_doubt(produced: api.Produced) -> api.Produced:
-    """Mark the error in a resent batch's result as `indefinite`.
-
-    The outcome is unknown because an earlier transmission may have been written.
-    """
-    return produced if produced.error is None else api.Produced(-1, -1, -1, indefinite_copy(produced.error))

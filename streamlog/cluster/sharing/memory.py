@@ -4,8 +4,6 @@ Frames are encoded as on a socket, and travel through queues. `MemoryTransport.c
 point, so that requests, replies or both are lost.
 """
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections import deque
@@ -55,7 +53,7 @@ class MemoryTransport:
         listener.notify()
         return near
 
-    def poller(self) -> MemoryPoller:
+    def poller(self, *, is_single: bool = False) -> MemoryPoller:
         return MemoryPoller(self._runtime)
 
     def cut(self) -> None:

@@ -4,23 +4,21 @@ Nothing is retried here. Errors go back to the guest, whose dispatcher keeps eac
 Callbacks run in whichever thread ran the turn, and may be called more than once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
 from streamlog.cluster.coordinator_client import find_coordinator
+from streamlog.cluster.local_commits import leader_for, size_of
 from streamlog.errors import ClosedError, NetworkError, StreamlogError, UnknownServerError
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.format.batch import Batch
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.requests.commits import Commit
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.format.batch import Batch
 
 type Entry = tuple[str, int, Batch, str | None, bool]
 """The fields of a `frames.ProduceEntry`: topic, partition, parsed batch, transactional ID and `joins_transaction`."""
@@ -67,6 +65,24 @@ def produce(
     if not shares:
         on_results(results)
     return requests
+
+
+def commit(brokers: BrokerCluster, request: Commit) -> Pending:
+    """Put a guest's Commit into its leader's inbox. If there is no leader, the result has already failed."""
+    pending = Pending(request, size_of(request))
+    try:
+        _put(leader_for(brokers, request), pending)
+    except StreamlogError as error:
+        pending.error, pending.done = error, True
+    return pending
+
+
+def results_of(commit: Pending) -> list[api.Produced]:
+    """Return the reply to a finished Commit, with any error in the form of a refusal."""
+    if commit.error is not None:
+        return [api.Produced(-1, -1, -1, for_guest(commit.error))]
+    results: list[api.Produced] = commit.reply
+    return results
 
 
 def end_transaction(

@@ -4,10 +4,8 @@ The options that the directory remembers are an exception. A process may omit th
 between two processes that both pass a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,9 +17,8 @@ from streamlog.errors import ConfigError, UnsupportedVersionError
 from streamlog.errors.wording import plural
 from streamlog.storage.permissions import is_for_group
 from streamlog.version import VERSION
-
-if TYPE_CHECKING:
-    from streamlog.storage.guests import GuestFile
+lazy from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
+lazy from streamlog.storage.guests import GuestFile
 
 
 def terms_of(
@@ -129,8 +126,6 @@ def check_remembered(location: str, pid: int | None, wanted: Terms, options: dic
 
 
 def _difference(location: str, pid: int | None, option: str, value: object, effective: object) -> ConfigError:
-    from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
-
     remedy = "To change it, stop them all first"
     if option in DYNAMIC_OPTIONS:
         how = "omit it" if option in REMEMBERED_OPTIONS else "keep the old value"

@@ -1,7 +1,5 @@
 """The interface of the connections between guests and the host, which `sockets` and `memory` implement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -17,8 +15,9 @@ class Connection(Protocol):
     pauses_when_blocked: bool
     """Whether the poller ignores incoming frames while the connection is blocked."""
 
-    def queue(self, data: bytearray) -> None:
-        """Append an encoded frame to those that `flush` sends."""
+    @property
+    def queue(self) -> Callable[[bytearray], None]:
+        """The function that appends an encoded frame to those that `flush` sends."""
 
     def flush(self) -> None:
         """Send as much as the peer accepts. Any thread may call this."""
@@ -85,4 +84,5 @@ class Transport(Protocol):
     def connect(self, location: str) -> Connection | None:
         """Connect to a directory's host, or return None if there is none. Raises StorageError."""
 
-    def poller(self) -> Poller: ...
+    def poller(self, *, is_single: bool = False) -> Poller:
+        """Create a poller. With `is_single`, it is for one connection, takes no descriptor and cannot be woken."""

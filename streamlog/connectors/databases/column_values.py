@@ -9,13 +9,11 @@ The `postgres` and `query` sources encode values so that they can be written bac
 as base64, timestamps as ISO 8601, numbers at full precision, and non-finite numbers as "NaN" and "Infinity".
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import isfinite
@@ -24,11 +22,12 @@ from uuid import UUID
 
 from streamlog import pitfalls
 from streamlog.connectors.databases.sql_types import is_number_type, sa
+from streamlog.dates import date, datetime
 from streamlog.values.inference import kinds_of
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_binary_error, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of, without_date_zone
 
-Converter = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 
 INT64_LIMIT: Final = 2**63
 

@@ -4,8 +4,6 @@ Whatever differs between databases is an attribute or a method of `Database`, wh
 and `sqlite.py` override. No other module of the sink tests which database it is connected to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import contextmanager
 from importlib import import_module
@@ -24,9 +22,9 @@ _CONFLICTS: Final = ("23001", "23503", "23505", "23P01", "428C9")
 _BINDING_ERRORS: Final = (ValueError, TypeError, OverflowError)
 """The errors with which SQLAlchemy's types reject a value."""
 
-Weigher = Callable[[list[str]], list[object]]
+type Weigher = Callable[[list[str]], list[object]]
 """A function that returns equal values for equal strings. It raises `ValueError` if one is invalid."""
-Spellings = Callable[[Any], list[Any]]
+type Spellings = Callable[[Any], list[Any]]
 """A function that returns the values under which a table may hold a converted key, starting with that key."""
 
 

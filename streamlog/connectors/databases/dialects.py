@@ -1,7 +1,5 @@
 """Choose the dialect class and the driver for a database URL."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from streamlog.connectors.databases.databases import Database

@@ -1,7 +1,5 @@
 """Parse records into the row changes that they describe."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 
@@ -26,7 +24,7 @@ from streamlog.values.numbers import DECODER
 KEY: Final = "key"
 """The column for the record key."""
 ALTERNATE_KEY: Final = "_key"
-"""The column for the record key if the value has a different field named `key`."""
+"""The column for the record key if the value has a different field named `key`, or a view's grouping columns."""
 ORIGIN: Final = ("_partition", "_offset", "_timestamp")
 """The columns that identify the record from which a row came."""
 
@@ -74,7 +72,8 @@ class RowEntry(msgspec.Struct, gc=False):
     def key_type(self, column: str) -> str:
         """Return the kind that the key's schema gives this key column. A transform may have replaced the key."""
         name, value = (column, self.key.get(column)) if isinstance(self.key, dict) else ("", self.key)
-        kind = key_schema(self.record).types.get(name, "text")
+        schema = key_schema(self.record)
+        kind = "text" if schema.has_group_columns else schema.types.get(name, "text")
         is_text = kind == "integer" and type(as_integer(value)) is not int and not self.is_none_group
         return "text" if is_text else kind
 

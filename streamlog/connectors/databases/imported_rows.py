@@ -6,8 +6,6 @@ A key stays in the field to which it was first added. Fields thus follow the ord
 and a batch rewrites few of them.
 """
 
-from __future__ import annotations
-
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Infer the kind of column that each field of a batch needs. Each database maps the kinds to its own types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from decimal import Decimal
 from typing import Any, Final
@@ -32,6 +30,7 @@ def inferred_kinds(
     nulls: dict[str, str] = {}
     described: dict[str, None] = {}
     numeric_flags: set[str] = set()
+    native: set[str] = set()
     for entry in entries:
         schema = value_schema(entry.record)
         if entry.fields is not None and schema:
@@ -51,6 +50,8 @@ def inferred_kinds(
                 seen.add("string")
             elif declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
                 seen.add(kind)
+                if declared.is_native:
+                    native.add(name)
                 if declared.is_native and kind == "boolean" and type(value) is int:
                     numeric_flags.add(name)
             elif value is not None:
@@ -61,7 +62,7 @@ def inferred_kinds(
         if name in numeric_flags and "integer" in seen:  # a BOOLEAN of MySQL or SQLite may hold any integer
             seen = seen - {"boolean"}
         columns.setdefault(spelling(name), (name, set()))[1].update(seen)
-    return {name: _database_kind(seen, holds_nan) for name, seen in columns.values()}
+    return {name: _database_kind(seen, holds_nan, name in native) for name, seen in columns.values()}
 
 
 def _declared_kind(declared: ColumnTypes, name: str, value: Any) -> str | None:
@@ -72,12 +73,15 @@ def _declared_kind(declared: ColumnTypes, name: str, value: Any) -> str | None:
     if kind == "decimal" and _kind_of(value) == "decimal" and name not in declared.digits:
         return kind
     is_special = isinstance(value, str) and value.lower().lstrip("-") in ("nan", "infinity")
-    if is_special or kinds_of([declared.converters[name](value)]) <= {kind, "bytes"}:
+    actual = kinds_of([declared.converters[name](value)])
+    if kind == "timestamp" and actual == {"timestamptz"}:
+        return "timestamptz"
+    if is_special or actual <= {kind, "bytes"}:
         return "decimal:" if declared.specs[name] == "decimal" else declared.specs[name]
     return None
 
 
-def _database_kind(kinds: set[str], holds_nan: bool) -> str:
+def _database_kind(kinds: set[str], holds_nan: bool, is_native: bool) -> str:
     if not kinds:
         return UNTYPED
     if declared := {kind for kind in kinds if kind.startswith("decimal:")}:
@@ -86,6 +90,8 @@ def _database_kind(kinds: set[str], holds_nan: bool) -> str:
         kinds = kinds - declared | {LONG, "double"}
     if _NON_FINITE in kinds and len(kinds) > 1 and holds_nan:
         kinds = kinds - {_NON_FINITE} | {"double"}
+    if kinds == {"timestamp", "timestamptz"} and is_native:
+        return "timestamptz"
     if kinds <= {"array", "object"}:
         return "json"
     kind = column_kind(kinds)

@@ -4,8 +4,6 @@ Most key columns compare as their converted values do in Python. For the others,
 once for each batch, and SQLite's catalog names one of its three collations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ Timestamps decide between them, as in `client.reading.latest`. After a restart, 
 workers, `running.newer_records` supplies the records that this worker has not written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 
@@ -17,7 +15,7 @@ from streamlog.record import Record
 KEYS_MAX: Final = 100_000
 """The number of keys in memory. Further ones are in a `KeyIndex`, which is slower."""
 
-_Latest = dict[tuple[str, bytes], tuple[int, int, int]]
+type _Latest = dict[tuple[str, bytes], tuple[int, int, int]]
 """The partition, timestamp and offset of the latest record, by topic and key."""
 
 

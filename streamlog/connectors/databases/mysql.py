@@ -3,13 +3,11 @@
 Source: the server and client error references of both products.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from functools import partial
 from math import isfinite
 from typing import Any, Final
@@ -28,6 +26,7 @@ from streamlog.connectors.databases.databases import (
     execute_raw,
 )
 from streamlog.connectors.databases.sql_types import is_number_type, sa
+from streamlog.dates import datetime
 from streamlog.errors import ConnectorError
 from streamlog.values.times import timestamp_of
 

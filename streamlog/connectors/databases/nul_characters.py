@@ -1,7 +1,5 @@
 """Escape the NUL characters that PostgreSQL cannot store in text, so that one log line does not stop a sink."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

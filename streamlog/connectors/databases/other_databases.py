@@ -4,8 +4,6 @@ A server with a new host name, or a dated file such as shop-2026-01-05.db, may b
 numbers its own rows from 1. The first must delete the rows that it lacks, and the second must not, so the user decides.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 

@@ -13,15 +13,13 @@ An update message omits large (TOAST) values that did not change. Such records a
 Source: PostgreSQL's "Logical Replication Message Formats", protocol version 1.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
+lazy from psycopg.adapt import Transformer
 
-from streamlog.errors import ConnectorError
 from streamlog.record import Headers, Record
 
 CREATED, UPDATED, DELETED, READ, TRUNCATED = b"c", b"u", b"d", b"r", b"t"
@@ -42,7 +40,7 @@ _NEW: Final = ord("N")
 _WITHOUT_KEY_FLAGS: Final = b"fn"
 """Replica identities that do not identify the key: FULL, which flags every column as key, and NOTHING."""
 
-Values = list[bytes | None]
+type Values = list[bytes | None]
 
 
 class Relation(msgspec.Struct, frozen=True):
@@ -82,7 +80,7 @@ class Relation(msgspec.Struct, frozen=True):
         return self.name if self.schema == "public" else f"{self.schema}.{self.name}"
 
 
-Describe = Callable[[int, str, str, list[str], list[int], list[int], list[int]], Relation | None]
+type Describe = Callable[[int, str, str, list[str], list[int], list[int], list[int]], Relation | None]
 
 
 class Transaction(msgspec.Struct):
@@ -93,6 +91,11 @@ class Transaction(msgspec.Struct):
     id: int
     changes: int = 0
     headers: dict[tuple[int, bytes], Headers] = {}
+
+    @property
+    def identity(self) -> list[int]:
+        """The values that distinguish it from a transaction that takes its place after the database is restored."""
+        return [self.commit_lsn, self.id, self.timestamp]
 
 
 class Incomplete(msgspec.Struct):
@@ -108,7 +111,8 @@ class Incomplete(msgspec.Struct):
 class TextRowDecoder:
     """A decoder for rows in PostgreSQL's text format."""
 
-    def __init__(self, transformer: Any) -> None:
+    def __init__(self, connection: Any) -> None:
+        transformer = Transformer(connection)
         self._load = transformer.load_sequence
         self._types = transformer.set_loader_types
         self._relation: Relation | None = None
@@ -153,7 +157,9 @@ def headers_of(relation: Relation, operation: bytes, transaction: int | None, ti
 class Changes:
     """A pgoutput decoder that buffers records until `drain` is called."""
 
-    def __init__(self, rows: TextRowDecoder, describe: Describe) -> None:
+    def __init__(
+        self, rows: TextRowDecoder, describe: Describe, on_keyless: Callable[[Relation], object]
+    ) -> None:
         """Create a decoder.
 
         Args:
@@ -161,6 +167,7 @@ class Changes:
             describe: A function that builds a `Relation` from a table's OID, schema, name, column names,
                 column types, type modifiers and key column indexes. It returns `None` for a table that is not
                 captured.
+            on_keyless: Called for an update or delete of a table without a key, which is dropped unless it raises.
         """
         self.records: list[Record] = []
         self.incomplete: list[Incomplete] = []
@@ -168,6 +175,12 @@ class Changes:
         self.transaction: Transaction | None = None
         self.committed_to = 0
         """The LSN after the last completely received transaction."""
+        self.last: list[int] | None = None
+        """The `identity` of the latest transaction that has had a change."""
+        self.partitions: set[tuple[int, int]] = set()
+        """The OIDs of a captured table and of a partition, for each partition that the log has had changes to."""
+        self._root: int | None = None
+        """The captured table that the latest definition was for, unless a change has followed."""
         self.partly_stored: tuple[int, int] = (0, 0)
         """The commit LSN of a partly stored transaction, and the number of its changes that are stored."""
         self.start_lsns: dict[int, int] = {}
@@ -184,6 +197,7 @@ class Changes:
         """Whether a transaction has begun that was committed at or after `end_lsn`."""
         self._rows = rows
         self._describe = describe
+        self._on_keyless = on_keyless
         self._relations: dict[int, Relation | None] = {}
         self._handlers = {
             ord("B"): self._begin,
@@ -238,6 +252,10 @@ class Changes:
         self._relations[oid] = self._describe(
             oid, schema or "pg_catalog", name, columns, types, modifiers, keys
         )
+        # The definition of a partition directly follows that of the table under whose name it is published.
+        if self._root is not None and self._relations[oid] is None:
+            self.partitions.add((self._root, oid))
+        self._root = None if self._relations[oid] is None else oid
         if self.transaction is not None:  # it may have altered the table
             self.transaction.headers.clear()
 
@@ -247,9 +265,8 @@ class Changes:
             self._add(relation, CREATED, fields, unchanged)
 
     def _update(self, message: bytes) -> None:
-        if (relation := self._counted(message)) is None:
+        if (relation := self._keyed(message)) is None:
             return
-        _check_keyed(relation)
         if message[5] == _NEW:
             fields, unchanged, _ = _row(message, 6)
             self._add(relation, UPDATED, fields, unchanged)
@@ -271,8 +288,7 @@ class Changes:
         self._add(relation, CREATED if is_moved else UPDATED, fields, missing)
 
     def _delete(self, message: bytes) -> None:
-        if (relation := self._counted(message)) is not None:
-            _check_keyed(relation)
+        if (relation := self._keyed(message)) is not None:
             fields, _, _ = _row(message, 6)
             self._remove(relation, self._rows.values(relation, fields))
 
@@ -297,6 +313,14 @@ class Changes:
         """
         return self._captured(_NUMBER.unpack_from(message, 1)[0]) if self._is_new() else None
 
+    def _keyed(self, message: bytes) -> Relation | None:
+        """Count an update or delete, and return its table if it becomes a record."""
+        relation = self._counted(message)
+        if relation is None or relation.keys:
+            return relation
+        self._on_keyless(relation)
+        return None
+
     def _captured(self, oid: int) -> Relation | None:
         if oid in self.start_lsns:
             assert self.transaction is not None
@@ -306,7 +330,10 @@ class Changes:
 
     def _is_new(self) -> bool:
         assert self.transaction is not None
+        if not self.transaction.changes:
+            self.last = self.transaction.identity
         self.transaction.changes += 1
+        self._root = None
         commit_lsn, stored = self.partly_stored
         return self.transaction.commit_lsn != commit_lsn or self.transaction.changes > stored
 
@@ -345,14 +372,6 @@ class Changes:
             )
         )
         self.size_bytes += len(value or b"")
-
-
-def _check_keyed(relation: Relation) -> None:
-    if not relation.keys:
-        raise ConnectorError(
-            f"table {relation.as_written} has had updates or deletes, which cannot be captured because it has no "
-            "primary key. Add one and copy the table into a new topic"
-        )
 
 
 def _text(message: bytes, at: int) -> tuple[str, int]:

@@ -3,14 +3,14 @@
 Nothing here modifies the database. The checks run before the connector creates a publication or a slot.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
-from streamlog.connectors.databases.postgres_publications import is_blocked
+lazy from psycopg.errors import InsufficientPrivilege
+
+from streamlog.connectors.databases.postgres_publications import inserts_only_advice
 from streamlog.connectors.databases.postgres_tables import GENERATED_SINCE, OPERATIONS, Table, quoted
 from streamlog.errors import ConfigError, ConnectorError
 
@@ -133,10 +133,17 @@ def check_published(connection: Any, publication: str, tables: list[Table]) -> N
         raise ConnectorError(message)
 
 
+def check_identity(table: Table, slot: str) -> None:
+    """Raise `ConnectorError` if the log could not report a table's updates and deletes, unless they are not wanted."""
+    if table.identity_problem and not table.has_only_inserts:
+        raise ConnectorError(
+            f"the updates and deletes of table {table.name} cannot be captured, because {table.identity_problem}. "
+            f"{inserts_only_advice(table, slot)}"
+        )
+
+
 def check_readable(connection: Any, tables: list[Table]) -> None:
     """Raise `ConnectorError` if the user cannot read every published row, as the snapshot must."""
-    from psycopg.errors import InsufficientPrivilege
-
     for table in tables:
         columns = ", ".join(["ctid", "xmin", *map(quoted, table.relation.columns)])
         condition = (table.membership and table.membership.row_filter) or "true"
@@ -155,8 +162,6 @@ def check_readable(connection: Any, tables: list[Table]) -> None:
 @contextmanager
 def row_security_errors(connection: Any) -> Iterator[None]:
     """Add the remedy to the server's error for a query from which policies could hide rows."""
-    from psycopg.errors import InsufficientPrivilege
-
     user = connection.info.user
     try:
         yield
@@ -177,16 +182,12 @@ def limitations(connection: Any, tables: list[Table], owns_publication: bool) ->
     for table in tables:
         if (membership := table.membership) is None:
             continue
-        effects = []
         missing = [operation.upper() for operation in OPERATIONS if operation not in membership.operations]
         if missing and not owns_publication:
-            effects.append(f"does not publish {', '.join(missing)}, so a copy misses those changes")
-        if is_blocked(table):
-            effects.append(
-                f"makes PostgreSQL reject its updates and deletes, because {table.identity_problem}"
+            message = (
+                f"the publication {membership.publication!r} does not publish {', '.join(missing)}, so a copy misses "
+                "those changes"
             )
-        if effects:
-            message = f"the publication {membership.publication!r} {', and '.join(effects)}"
             yield Limitation("cdc-publication", f"table {table.name}", message)
 
 

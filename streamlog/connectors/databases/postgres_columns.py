@@ -5,8 +5,6 @@ until it rewrites the table, so the value is stored when the connector first see
 The queries take no lock on the tables, so a migration does not block them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -104,9 +102,7 @@ class CapturedColumns:
 
     def _as_json(self, relation: Relation, type_oid: int, text: str) -> str:
         """Convert a value from PostgreSQL's text format, like one from the log."""
-        from psycopg.adapt import Transformer
-
         learn(self._connection, [type_oid])
         single = msgspec.structs.replace(relation, types=(type_oid,))
-        [value] = TextRowDecoder(Transformer(self._connection)).values(single, [text.encode()])
+        [value] = TextRowDecoder(self._connection).values(single, [text.encode()])
         return msgspec.json.encode(value).decode()

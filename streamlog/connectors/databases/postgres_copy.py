@@ -7,8 +7,6 @@ The temporary table lasts as long as the connection, because creating one per ba
 catalog. COPY requires psycopg 3; with other drivers the sink uses INSERT.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 from zlib import crc32

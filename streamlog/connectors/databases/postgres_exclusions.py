@@ -6,24 +6,23 @@ stored in the position, and also in the topic of `flow_registry`, so that they o
     position["excluded"]                        {"16385": {"4": "password"}}    by table OID and column number
     excluded:SYSTEM IDENTIFIER:DATABASE:OID     {"4": "password"}
 
+A column that is dropped, added again and renamed has a new number and a new name. So if a table has lost an excluded
+column and gained another since the source last looked, the source stops.
+
 The change log has names but no numbers. Its columns are in the order of their numbers, and omit those that had been
 dropped by then, which is unknown. So an index has a range of possible numbers, and a doubtful column is excluded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.client.services.flow_registry import latest_values, write_values
-from streamlog.errors import AuthorizationError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.running.excluded_columns import ExcludedColumns
+from streamlog.errors import AuthorizationError, ConnectorError
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.running.excluded_columns import ExcludedColumns
 
 FIELD: Final = "excluded"
 _DATABASE: Final = "SELECT system_identifier::text || ':' || current_database() FROM pg_control_system()"
@@ -50,8 +49,13 @@ class Exclusions:
         self._cluster = cluster
         self.stored: dict[str, Names] = position.get(FIELD, {})
         """The value for the position's `FIELD`. It is replaced instead of modified."""
-        layouts = zip(position.get("oids", ()), position.get("layouts", ()), strict=False)
-        self._last_names: dict[str, Names] = {str(oid): layout["columns"] for oid, layout in layouts}
+        layouts = dict(zip(position.get("oids", ()), position.get("layouts", ()), strict=False))
+        self._last_names: dict[str, Names] = {str(oid): layout["columns"] for oid, layout in layouts.items()}
+        self._latest: dict[int, tuple[Names, int]] = {
+            oid: (layout["columns"], max(map(int, layout.get("versions") or layout["columns"]), default=0))
+            for oid, layout in layouts.items()
+        }
+        """The latest result of `_columns` for each table."""
         self._registered: Mapping[bytes | None, bytes | None] = {}
         self._prefix = ""
         if listed and cluster is not None:
@@ -63,14 +67,14 @@ class Exclusions:
         """Return the listed name of each excluded column that a table has now, by its present name."""
         if not self._listed:
             return {}
-        names, _ = self._columns(oid)
+        names, _ = self._columns(oid, table)
         return {
             names[number]: name for number, name in self._note(oid, table, names).items() if number in names
         }
 
     def listed_names(self, oid: int, table: str) -> list[str]:
         """Return the listed names that a table has ever had. The log may still have a column that was dropped."""
-        return list(self._note(oid, table, self._columns(oid)[0]).values())
+        return list(self._note(oid, table, self._columns(oid, table)[0]).values())
 
     def in_log(
         self,
@@ -84,7 +88,7 @@ class Exclusions:
         """Return the excluded ones of a definition in the log. `published` has the columns that the log reports now."""
         if not self._listed:
             return []
-        names, count = self._columns(oid)
+        names, count = self._columns(oid, table)
         excluded = self._note(oid, table, names)
         dropped = {number for (number,) in self._connection.execute(_DROPPED, [oid, transaction_id])}
         earlier = self._last_names.get(str(oid), {})
@@ -114,10 +118,27 @@ class Exclusions:
                 found.append(column)
         return found
 
-    def _columns(self, oid: int) -> tuple[Names, int]:
-        """Return a table's columns, and the highest number that it has ever used."""
+    def _columns(self, oid: int, table: str) -> tuple[Names, int]:
+        """Return a table's columns, and the highest number that it has ever used.
+
+        Raises:
+            ConnectorError: A new column may have replaced an excluded one.
+        """
         rows = self._connection.execute(_NAMES, [oid]).fetchall()
-        return {number: name for number, name, is_dropped in rows if not is_dropped}, len(rows)
+        names = {number: name for number, name, is_dropped in rows if not is_dropped}
+        before, count = self._latest.get(oid, (names, len(rows)))
+        excluded = self._note(oid, table, names)
+        lost = [name for number, name in excluded.items() if number in before and number not in names]
+        gained = [name for number, name in names.items() if int(number) > count and number not in excluded]
+        if lost and gained:
+            raise ConnectorError(
+                f"table {table!r} has lost the excluded column {lost[0]!r} and gained {', '.join(map(repr, gained))}, "
+                "which may have replaced it. Exclude that too. If it may be copied, remove it from the list after the "
+                "next run, and the table is read again"
+            )
+        if len(rows) >= count:  # the transaction of a snapshot may see an earlier state
+            self._latest[oid] = names, len(rows)
+        return names, len(rows)
 
     def _note(self, oid: int, table: str, names: Names) -> Names:
         """Store the numbers that have a listed name in `names`, and return all that have ever had one."""

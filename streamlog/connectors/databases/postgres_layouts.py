@@ -1,10 +1,8 @@
 """Find the migrations that change a captured table's rows without a record in the change log.
 
-The position has a `Layout` of each table, which every check compares with the catalog. A table that differs is read
-again. A table without a key cannot be, because its earlier rows would remain, so the source stops instead.
+The position has a `Layout` of each table, which every check compares with the catalog. A table or partition that differs
+is read again. A table without a key cannot be, because its earlier rows would remain, so the source stops instead.
 """
-
-from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -12,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from streamlog.connectors.databases.postgres_changes import Relation
-from streamlog.connectors.databases.postgres_publications import is_blocked
+from streamlog.connectors.databases.postgres_publications import inserts_only_advice
 from streamlog.connectors.databases.postgres_tables import LeafTable, Table, quoted
 from streamlog.connectors.databases.topic_rows import NEW_TOPIC
 from streamlog.errors import ConnectorError
@@ -20,9 +18,14 @@ from streamlog.files.column_types import types_of
 
 _VERSIONS: Final = "SELECT attnum::text, xmin::text FROM pg_attribute WHERE attrelid = %s AND attnum > 0"
 _PARTS: Final = """
-SELECT part::text, coalesce(i.xmin::text, ''), pg_stat_get_tuples_updated(part) + pg_stat_get_tuples_deleted(part)
+SELECT part::text, coalesce(i.xmin::text, '')
 FROM unnest(%s::oid[]) part LEFT JOIN pg_inherits i ON inhrelid = part AND inhseqno = 1
 """
+_NEVER_ATTACHED: Final = """
+SELECT FROM pg_attribute own JOIN pg_attribute system USING (attrelid)
+WHERE attrelid = %s AND own.attnum > 0 AND system.attname = 'ctid' AND own.xmin = system.xmin AND own.cmin = system.cmin
+"""
+"""Finds a column that is as CREATE TABLE ... PARTITION OF has left it. ATTACH PARTITION alters all but system columns."""
 _LABELS: Final = """
 WITH RECURSIVE used (oid) AS (
   SELECT unnest(%s::oid[])
@@ -61,9 +64,8 @@ class Layout(msgspec.Struct, omit_defaults=True):
     """The parts of types that appear in the text of values, by OID: enum labels and the fields of composite types."""
     parts: dict[str, list[Any]] = {}
     """The file node of the table or each partition, and the transaction that attached it, by OID."""
-    writes: dict[str, int] = {}
-    """The number of updates and deletes in each part, if the log omits them."""
     operations: list[str] = []
+    excluded: list[str] = []
 
 
 class Change(NamedTuple):
@@ -74,6 +76,27 @@ class Change(NamedTuple):
     """Whether the topic may have keys that the table no longer has."""
     is_certain: bool = True
     """Whether it is worth stopping for, if the table has no key."""
+    parts: Collection[int] | None = None
+    """The OIDs of the partitions to read, or None for the whole table."""
+
+
+class Staleness(NamedTuple):
+    """The sum of a table's changes. The position's field `stale` has it by OID, as `loses_keys` alone or as a pair."""
+
+    loses_keys: bool = False
+    parts: list[int] | None = []
+
+    @classmethod
+    def from_stored(cls, stored: bool | list[Any]) -> Staleness:
+        return cls(stored, None) if isinstance(stored, bool) else cls(*stored)
+
+    def stored(self) -> bool | list[Any]:
+        return self.loses_keys if self.parts is None else list(self)
+
+    def after(self, change: Change) -> Staleness:
+        """Return the staleness that includes another change."""
+        parts = None if self.parts is None or change.parts is None else sorted({*self.parts, *change.parts})
+        return Staleness(self.loses_keys or change.loses_keys, parts)
 
 
 def layout_of(connection: Any, table: Table, before: Layout | None) -> Layout:
@@ -91,9 +114,9 @@ def layout_of(connection: Any, table: Table, before: Layout | None) -> Layout:
         dict(connection.execute(_VERSIONS, [relation.oid]).fetchall()),
         sorted(names - set(relation.columns)),
         dict(connection.execute(_LABELS, [list(relation.types)]).fetchall()),
-        {oid: [files[oid], attached] for oid, attached, _ in parts},
-        {oid: writes for oid, _, writes in parts if table.identity_problem},
+        {oid: [files[oid], attached] for oid, attached in parts},
         table.membership.operations if table.membership else [],
+        list(relation.excluded),
     )
 
 
@@ -107,7 +130,9 @@ def column_changes(
         old = before.columns.get(number)
         if name in table.relation.excluded:
             continue
-        if old is not None and old != name:
+        if old in before.excluded:
+            yield Change(f"column {name!r} is no longer excluded", is_certain=False)
+        elif old is not None and old != name:
             yield Change(f"column {old!r} was renamed", name in now.key)
         elif old is not None:
             if before.versions and before.types.get(name) != now.types.get(name):
@@ -151,54 +176,51 @@ def file_changes(
             yield Change("it was rewritten", True, is_certain=False)
         return
     altered = {name for at, name in now.columns.items() if before.versions.get(at) != now.versions[at]}
+    added = [name for at, name in now.columns.items() if at not in before.versions]
+    has_only_inserts = table.has_only_inserts or not now.key
     if before.parts.keys() - now.parts.keys():
-        yield Change("a partition was detached or dropped", True)
+        yield Change("a partition was detached or dropped", True, parts=())
     for part in table.parts:
         file, attached = now.parts[str(part.oid)]
         old = before.parts.get(str(part.oid))
-        if old is None:  # the log has the rows that were written after it became a partition
-            if _has_rows_up_to(connection, part, int(attached)):
-                yield Change(f"{part.name} was attached")
+        if old is None and connection.execute(_NEVER_ATTACHED, [part.oid]).fetchall():
+            old = [part.oid, attached]  # the log has all its rows, and a table's first file node is its OID
+        if old is None:
+            if file != part.oid or (now.key and _has_row(connection, part)):
+                yield Change(f"{part.name} was attached", file != part.oid, parts=[part.oid])
         elif table.is_partitioned and old[1] != attached:
-            yield Change(f"{part.name} was detached for a while", True)
-        # The log reports the truncation of a whole table. Only VACUUM FULL and CLUSTER keep the IDs in the rows.
-        elif (
-            old[0] != file
-            and (altered or table.is_partitioned)
-            and not _has_rows_up_to(connection, part, checked - 1)
-        ):
-            yield Change(
-                f"{part.name} was rewritten", table.is_partitioned or not altered.isdisjoint(now.key)
-            )
+            yield Change(f"{part.name} was detached for a while", True, parts=[part.oid])
+        elif old[0] != file and altered:
+            if not (has_only_inserts and _was_only_compacted(connection, part, checked, added)):
+                yield Change(
+                    f"{part.name} was rewritten", table.is_partitioned or not altered.isdisjoint(now.key)
+                )
+        # The log reports only the truncation of a whole table.
+        elif old[0] != file and table.is_partitioned and not has_only_inserts:
+            yield Change(f"{part.name} may have been truncated", True, parts=[part.oid])
 
 
-def check_followed(
-    connection: Any, table: Table, before: Layout, now: Layout, changes: Sequence[Change]
-) -> None:
-    """Raise `ConnectorError` for changes that neither the log nor a new snapshot can bring to the topic."""
-    if before.key and not now.key:
+def check_key_kept(table: Table, before: Layout) -> None:
+    """Raise `ConnectorError` if later records would lack the keys of earlier ones."""
+    if before.key and not table.relation.keys:
         raise ConnectorError(
             f"table {table.name} has lost its primary key. Restore it and reset the connector, or {NEW_TOPIC}"
         )
-    if now.operations == ["insert"] or table.membership is None:
-        return
-    publication = quoted(table.membership.publication)
-    inserts_only = f"To copy only inserts, run ALTER PUBLICATION {publication} SET (publish = 'insert')"
-    if not is_blocked(table) and any(
-        count > before.writes.get(oid, count) for oid, count in now.writes.items()
-    ):
-        remedy = "Correct that and reset the connector" if now.key else f"Add one and {NEW_TOPIC}"
-        raise ConnectorError(
-            f"table {table.name} has had updates or deletes, which cannot be captured because "
-            f"{table.identity_problem}. {remedy}. {inserts_only}"
-        )
-    for change in () if now.key else changes:
-        rows = f"SELECT FROM {table.root.name} LIMIT 1"
-        if change.is_certain and (change.loses_keys or connection.execute(rows).fetchone() is not None):
-            raise ConnectorError(
-                f"the rows of {table.name} are outdated, because {change.reason}. Without a primary key they cannot "
-                f"be replaced, so {NEW_TOPIC}. {inserts_only}"
-            )
+
+
+def check_keyless(connection: Any, table: Table, changes: Sequence[Change], slot: str) -> None:
+    """Raise `ConnectorError` for a change to a table without a key, which no new snapshot can bring to the topic."""
+    for change in () if table.has_only_inserts else changes:
+        if change.is_certain and (change.loses_keys or _has_row(connection, table.root)):
+            raise outdated_rows(table, change.reason, slot)
+
+
+def outdated_rows(table: Table, reason: str, slot: str) -> ConnectorError:
+    """Return the error for a table without a key whose rows have changed."""
+    return ConnectorError(
+        f"the rows of {table.name} are outdated, because {reason}. Without a primary key they cannot be replaced, so "
+        f"{NEW_TOPIC}. {inserts_only_advice(table, slot)}"
+    )
 
 
 def _key(relation: Relation) -> list[str]:
@@ -211,7 +233,15 @@ def _is_related(first: Sequence[str], second: Sequence[str]) -> bool:
     return [name for name in longer if name in shorter] == list(shorter)
 
 
-def _has_rows_up_to(connection: Any, part: LeafTable, transaction_id: int) -> bool:
-    """Return whether a table has a row that this transaction or an earlier one has written."""
-    query = f"SELECT FROM ONLY {part.name} WHERE age(xmin) >= age('{transaction_id % 2**32}'::xid) LIMIT 1"
+def _was_only_compacted(connection: Any, part: LeafTable, checked: int, added: list[str]) -> bool:
+    """Return whether a new file still has a row from before the last check, with no value in the `added` columns.
+
+    Only VACUUM FULL and CLUSTER keep the transaction IDs in the rows. A table that may be read again needs no such proof.
+    """
+    is_old = f"age(xmin) > age('{checked % 2**32}'::xid)"
+    return _has_row(connection, part, is_old, *(f"{quoted(name)} IS NULL" for name in added))
+
+
+def _has_row(connection: Any, part: LeafTable, *conditions: str) -> bool:
+    query = f"SELECT FROM ONLY {part.name} WHERE {' AND '.join(conditions) or 'true'} LIMIT 1"
     return connection.execute(query).fetchone() is not None

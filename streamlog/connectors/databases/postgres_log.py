@@ -13,11 +13,11 @@ heartbeat thread keeps the connection alive meanwhile and disconnects when the o
 Source: PostgreSQL's "Streaming Replication Protocol" and "Logical Streaming Replication Parameters".
 """
 
-from __future__ import annotations
-
 import selectors
 import struct
 from typing import Any, Final
+
+lazy import psycopg
 
 from streamlog.connectors.databases.postgres_tables import quoted
 from streamlog.connectors.databases.postgres_values import OPTIONS
@@ -31,6 +31,9 @@ SESSION_OPTIONS: Final = (
 The sender timeout limits how long a frozen process can delay the server's shutdown. The lock timeout limits
 how long slot creation waits for open transactions.
 """
+NO_STATEMENT_TIMEOUT: Final = "-c statement_timeout=0"
+"""The setting for every session. Reading a large table takes longer than the limits meant for an application."""
+TRANSACTION_TIMEOUT_SINCE: Final = 170_000
 HEARTBEAT_MS: Final = 1_000
 PLUGIN: Final = "proto_version '1', publication_names '{}'"
 
@@ -51,21 +54,26 @@ def format_lsn(lsn: int) -> str:
     return f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}"
 
 
+def turn_off_transaction_timeout(connection: Any) -> None:
+    """Lift the limit for a libpq connection. An older server would reject the setting as an option of the session."""
+    if connection.server_version >= TRANSACTION_TIMEOUT_SINCE:
+        connection.exec_(b"SET transaction_timeout = 0")
+
+
 class ChangeLog:
     """A logical replication connection."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
-        import psycopg
-
         self._psycopg: Any = psycopg
         self._is_disconnected = False
-        options = f"{arguments.get('options', '')} {OPTIONS} {SESSION_OPTIONS}".strip()
+        options = f"{arguments.get('options', '')} {OPTIONS} {SESSION_OPTIONS} {NO_STATEMENT_TIMEOUT}".strip()
         conninfo = psycopg.conninfo.make_conninfo(
             **{**arguments, "options": options, "replication": "database"}
         )
         self._connection: Any = psycopg.pq.PGconn.connect(conninfo.encode())
         if self._connection.status != psycopg.pq.ConnStatus.OK:
             raise self._connection_error()
+        turn_off_transaction_timeout(self._connection)
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._connection.socket, selectors.EVENT_READ)
         self._runtime = ThreadedRuntime()

@@ -2,15 +2,15 @@
 
 PostgreSQL rejects every client's UPDATE and DELETE on a table that publishes those operations without having
 a replica identity. The connector therefore has two publications: one for all changes, and one for inserts and
-truncations only.
+truncations only. A table is moved to the second while it has no identity, which stops the source.
 
-Both are created before the replication slot, even if one is empty, because the server cannot decode log that
-is older than a publication. A table that loses its replica identity can then be moved from one to the other.
+Both are created before the replication slot, although the second is empty, because the server cannot decode log that
+is older than a publication.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
+
+lazy from psycopg.errors import InsufficientPrivilege
 
 from streamlog.connectors.databases.postgres_tables import GENERATED_SINCE, Table, quoted
 from streamlog.errors import ConnectorError
@@ -39,8 +39,6 @@ class Publications:
         Raises:
             ConnectorError: The user lacks a privilege.
         """
-        from psycopg.errors import InsufficientPrivilege
-
         options = "publish_via_partition_root = true"
         if self._connection.info.server_version >= GENERATED_SINCE:
             options += ", publish_generated_columns = stored"
@@ -48,17 +46,12 @@ class Publications:
             with self._connection.transaction():
                 self._connection.execute(LOCK_TIMEOUT)
                 self.drop()
-                for name, operations, members in (
-                    (
-                        self._all_changes,
-                        ALL_CHANGES,
-                        [table for table in tables if not table.identity_problem],
-                    ),
-                    (self._new_rows, NEW_ROWS, [table for table in tables if table.identity_problem]),
+                for name, members, operations in (
+                    (self._all_changes, f"FOR {_listed(tables)}", ALL_CHANGES),
+                    (self._new_rows, "", NEW_ROWS),
                 ):
                     self._connection.execute(
-                        f"CREATE PUBLICATION {quoted(name)} {f'FOR {_listed(members)}' if members else ''} "
-                        f"WITH (publish = '{operations}', {options})"
+                        f"CREATE PUBLICATION {quoted(name)} {members} WITH (publish = '{operations}', {options})"
                     )
         except InsufficientPrivilege as error:
             raise ConnectorError(
@@ -67,29 +60,47 @@ class Publications:
             ) from None
 
     def add(self, tables: list[Table]) -> None:
-        """Publish more tables.
+        """Publish all changes of more tables, or of tables that the second publication has.
 
         The brief lock waits for their writers, whose open transactions could otherwise make the server decode
         later changes with the old list of tables.
         """
+        first, second = quoted(self._all_changes), quoted(self._new_rows)
         for table in tables:
-            if table.membership is None:
-                name = self._new_rows if table.identity_problem else self._all_changes
-                if name not in self.existing():
-                    raise ConnectorError(
-                        f"{table.name} needs the missing publication {name!r}; use another connector"
-                    )
-                with self._connection.transaction():
-                    self._connection.execute("SET LOCAL lock_timeout = '1s'")
-                    self._connection.execute(f"LOCK TABLE {table.root.name} IN SHARE ROW EXCLUSIVE MODE")
-                    self._connection.execute(f"ALTER PUBLICATION {quoted(name)} ADD {_listed([table])}")
+            if self._all_changes not in self.existing():
+                raise ConnectorError(
+                    f"{table.name} needs the missing publication {first}; use another connector"
+                )
+            with self._connection.transaction():
+                self._connection.execute("SET LOCAL lock_timeout = '1s'")
+                self._connection.execute(f"LOCK TABLE {table.root.name} IN SHARE ROW EXCLUSIVE MODE")
+                self._connection.execute(f"ALTER PUBLICATION {first} ADD {_listed([table])}")
+                if table.membership is not None:
+                    self._connection.execute(f"ALTER PUBLICATION {second} DROP {_listed([table])}")
 
     def drop(self) -> None:
         """Drop both publications if they exist."""
         names = f"{quoted(self._all_changes)}, {quoted(self._new_rows)}"
         self._connection.execute(f"DROP PUBLICATION IF EXISTS {names}")
 
-    def unblock_updates(self, tables: list[Table]) -> bool:
+    def follow_identities(self, tables: list[Table]) -> bool:
+        """Publish the updates and deletes of exactly the tables with an identity. Return whether a table has moved."""
+        if self._unblock_updates(tables):
+            return True
+        identified = [
+            table
+            for table in tables
+            if table.membership is not None
+            and table.membership.publication == self._new_rows
+            and not table.identity_problem
+            and (table.relation.keys or not table.has_only_inserts)
+        ]
+        if not identified or self._all_changes not in self.existing():
+            return False
+        self.add(identified)
+        return True
+
+    def _unblock_updates(self, tables: list[Table]) -> bool:
         """Stop publishing updates and deletes of tables that have no replica identity.
 
         No change is lost by this, because PostgreSQL has been rejecting those statements.
@@ -98,10 +109,10 @@ class Publications:
             Whether a publication was altered. This is not possible if the second publication does not exist
             and other tables need the first.
         """
-        blocked = [table for table in tables if is_blocked(table)]
+        blocked = [table for table in tables if _is_blocked(table)]
         if not blocked:
             return False
-        others = [table for table in tables if publishes_updates(table) and not is_blocked(table)]
+        others = [table for table in tables if publishes_updates(table) and not _is_blocked(table)]
         first, second = quoted(self._all_changes), quoted(self._new_rows)
         if self._new_rows in self.existing():
             members = [table for table in tables if table.membership and table not in others]
@@ -122,9 +133,22 @@ def publishes_updates(table: Table) -> bool:
     return table.membership is not None and not {"update", "delete"}.isdisjoint(table.membership.operations)
 
 
-def is_blocked(table: Table) -> bool:
+def _is_blocked(table: Table) -> bool:
     """Return whether a table's publication makes PostgreSQL reject updates or deletes."""
     return publishes_updates(table) and bool(table.lacks_identity)
+
+
+def inserts_only_advice(table: Table, slot: str) -> str:
+    """Return the advice for confirming that only a table's inserts are wanted. `slot` names the connector's own."""
+    members, options = _listed([table]), "publish = 'insert'"
+    if table.membership is None:
+        options += ", publish_via_partition_root = true"
+        return f"To copy only inserts, pass publication= after CREATE PUBLICATION NAME FOR {members} WITH ({options})"
+    name, moves = quoted(table.membership.publication), ""
+    if table.membership.publication == slot:  # other tables may need all of its operations
+        first, name = name, quoted(f"{slot}_new_rows")
+        moves = f"; ALTER PUBLICATION {name} ADD {members}; ALTER PUBLICATION {first} DROP {members}"
+    return f"To copy only inserts, run ALTER PUBLICATION {name} SET ({options}){moves}"
 
 
 def _listed(tables: list[Table]) -> str:

@@ -8,8 +8,6 @@ The table has the latest state. If that is newer than the change, the change tha
 the log, so the last record for each key is always correct.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

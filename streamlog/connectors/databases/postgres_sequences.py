@@ -3,8 +3,6 @@
 Otherwise the next row that an application inserts gets an ID that is taken. MySQL and SQLite do this themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any, Final, NamedTuple

@@ -10,6 +10,7 @@ row is therefore delivered once. The position has these fields until the snapsho
     after [16385, "(7,12)"]   the OID being read, and the ctid of the last row read
     again [16385]             the tables that the topic already has, whose rows are marked as updates
     sweep [16385]             the tables whose missing rows have yet to get tombstones, before any row is read
+    only_new [16390]          the partitions of which only inserts are wanted, so that known keys are omitted
 
 Any later snapshot can tell which rows are missing, because the log corrects each key that has changed since.
 
@@ -22,9 +23,7 @@ would cascade to its newer rows in a copy.
     reread {"16385": {"lsn": "0/1A2B", "snapshot": "751:751:"}}    kept until the log has been read to `lsn`
 """
 
-from __future__ import annotations
-
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -43,9 +42,9 @@ SET LOCAL enable_seqscan = on; SET LOCAL enable_indexscan = off; SET LOCAL enabl
 """
 """The settings that make a scan read a data file from start to end, even if an index matches a row filter."""
 
-Position = dict[str, Any]
+type Position = dict[str, Any]
 
-_FIELDS: Final = ("snapshot", "files", "order", "after", "again", "sweep")
+_FIELDS: Final = ("snapshot", "files", "order", "after", "again", "sweep", "only_new")
 _BEFORE_FIRST_ROW: Final = "(0,0)"
 _NOW: Final = "SELECT pg_current_snapshot()::text, (extract(epoch FROM now()) * 1000)::bigint"
 _DISTANCE: Final = "((xmin::text::bigint - {first}) & 4294967295)"
@@ -74,11 +73,11 @@ def finished(position: Position) -> Position:
     return {name: value for name, value in position.items() if name not in _FIELDS}
 
 
-def start_snapshot(connection: Any, tables: list[Table]) -> Position:
-    """Return the position fields for reading `tables`, in their order, in the open transaction."""
+def start_snapshot(connection: Any, tables: list[Table], skipped: Container[int] = ()) -> Position:
+    """Return the position fields for reading `tables`, except for the `skipped` parts, in the open transaction."""
     [(snapshot, _)] = connection.execute(_NOW).fetchall()
-    order = [part.oid for table in tables for part in table.parts]
-    return {"snapshot": snapshot, "files": _files(tables), "order": order}
+    files = {oid: file for oid, file in _files(tables).items() if int(oid) not in skipped}
+    return {"snapshot": snapshot, "files": files, "order": [*map(int, files)]}
 
 
 def rewritten(tables: list[Table], position: Position) -> list[Table]:

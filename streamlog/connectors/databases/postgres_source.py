@@ -9,23 +9,26 @@ connector's position, and after a crash the log is read again from there.
 
 A table that is added later, or that a migration has changed outside the log, gets a snapshot of its own; see
 `postgres_layouts.py`. The log is first streamed up to exactly that snapshot, so that no change is lost or repeated.
-Until then, the position's field `stale` maps the OIDs of such tables to whether their topic may have missing keys.
+Until then, the position's field `stale` has the `Staleness` of such tables.
 
 Invariant: only stored changes are confirmed to the server. If the slot is ahead of the stored position, it
 was read by another client or recreated. Changes have then been lost, and the connector stops with an error.
 
+A slot that is behind the position is normal after a crash or a restart, but also after the database was restored. The
+position's field `last` identifies the latest transaction that was read, which the log of a restored database lacks.
+
 Source: PostgreSQL's logical replication uses the same sequence of steps. Header names follow Debezium.
 """
-
-from __future__ import annotations
 
 import hashlib
 import re
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import reduce
 from typing import Any, Final
 
 import msgspec
+lazy from psycopg.errors import LockNotAvailable
 
 from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
@@ -34,6 +37,7 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.postgres_changes import (
     DELETED,
+    READ,
     TRUNCATED,
     Changes,
     Relation,
@@ -43,7 +47,13 @@ from streamlog.connectors.databases.postgres_changes import (
 )
 from streamlog.connectors.databases.postgres_columns import CapturedColumns
 from streamlog.connectors.databases.postgres_exclusions import FIELD, Exclusions
-from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
+from streamlog.connectors.databases.postgres_log import (
+    NO_STATEMENT_TIMEOUT,
+    ChangeLog,
+    format_lsn,
+    parse_lsn,
+    turn_off_transaction_timeout,
+)
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
 from streamlog.connectors.databases.postgres_rows import complete, wait_until_visible
 from streamlog.connectors.databases.postgres_snapshot import (
@@ -108,7 +118,7 @@ _SECRET: Final = re.compile("password|secret|_key|conninfo")
 """Matches the connection parameters that a position must not store."""
 _SYSTEM: Final = "SELECT system_identifier::text FROM pg_control_system()"
 _BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
-_SESSION_OPTIONS: Final = "-c synchronous_commit=local -c row_security=off"
+_SESSION_OPTIONS: Final = f"-c synchronous_commit=local -c row_security=off {NO_STATEMENT_TIMEOUT}"
 """The connector's own commits never wait for a standby, and a query fails instead of omitting rows."""
 _OLDEST: Final = "SELECT pg_snapshot_xmin(pg_current_snapshot())::text::bigint"
 
@@ -183,6 +193,7 @@ class PostgresSource(Source):
     topic_config = TABLE_TOPIC
     closes_when_paused = True
     """A paused connector must not hold table locks, a transaction or a replication connection."""
+    awaits_first_rows = True
 
     def __init__(
         self,
@@ -246,6 +257,9 @@ class PostgresSource(Source):
         self._is_ending = True
         return not self._is_checked
 
+    def is_import(self, records: list[Record]) -> bool:
+        return all(("__op", READ) in record.headers for record in records)
+
     def __call__(self, position: Position | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
         self._is_ending = False
@@ -296,7 +310,9 @@ class PostgresSource(Source):
             tables = catalog.tables()
             self._check_tables(connection, tables)
             if self._publication is None:
-                Publications(connection, self._slot).add(tables[len(names) :])
+                Publications(connection, self._slot).add(
+                    [table for table in tables[len(names) :] if table.membership is None]
+                )
             position = yield from self._next_snapshot(connection, earlier, catalog, position)
             position = yield from self._snapshot(connection, catalog, position | only)
         while True:
@@ -322,9 +338,10 @@ class PostgresSource(Source):
         rows = rows if is_alone else msgspec.structs.replace(rows, has_versions=True)
         self.destination.describe(topic, rows, deletes_old_keys=is_alone)
 
-    def _rows_of(self, relation: Relation) -> TopicRows:
+    def _rows_of(self, topic: str) -> TopicRows:
+        """Return the rows in a table's own topic, or in the connector's if the name is empty."""
         assert self.destination is not None
-        topic = relation.topic or self._topic
+        topic = topic or self._topic
         if topic not in self._topic_rows:
             self.destination.open_table(topic)
             self._topic_rows[topic] = TopicRows(self.destination, topic)
@@ -334,7 +351,7 @@ class PostgresSource(Source):
         """Return the OIDs of the new tables of which the topic has rows, as after a reset."""
         found = []
         for table in tables if self.destination is not None else ():
-            rows, location = self._rows_of(table.relation), self._location(table.relation)
+            rows, location = self._rows_of(table.relation.topic), self._location(table.relation)
             if rows.owns_rows(location, is_new=is_added or rows.is_new_source(location)):
                 found.append(table.root.oid)
         return found
@@ -346,7 +363,7 @@ class PostgresSource(Source):
         if self.destination is None:  # a user's function calls the source, so the topic is unknown
             headers = headers_of(relation, TRUNCATED, transaction, timestamp)
             yield [Record(topic=relation.topic, key=truncation_key(relation), headers=headers)]
-        elif (rows := self._rows_of(relation)).owns_rows(self._location(relation)):
+        elif (rows := self._rows_of(relation.topic)).owns_rows(self._location(relation)):
             yield from rows.deletions(
                 relation.qualified, keys, headers_of(relation, DELETED, transaction, timestamp)
             )
@@ -368,6 +385,7 @@ class PostgresSource(Source):
         arguments = {**self._arguments(), **options}
         arguments["options"] = f"{arguments.get('options', '')} {OPTIONS} {_SESSION_OPTIONS}".strip()
         with closing(self._database.engine.dialect.dbapi.connect(**arguments, autocommit=True)) as connection:
+            turn_off_transaction_timeout(connection.pgconn)
             adapt(connection)
             yield connection
 
@@ -408,6 +426,8 @@ class PostgresSource(Source):
             checks.check_published(connection, self._publication, tables)
         checks.check_topics(tables)
         checks.check_readable(connection, tables)
+        for table in tables:
+            checks.check_identity(table, self._slot)
 
     def _next_snapshot(
         self, connection: Any, earlier: Catalog, catalog: Catalog, position: Position
@@ -427,11 +447,21 @@ class PostgresSource(Source):
         self._warn(checks.generated_columns(connection, added))
         position.pop("reread", None)
         position["lsn"] = max(position["lsn"], lsn, key=parse_lsn)  # past the changes to the added tables
-        stale = {int(oid): loses_keys for oid, loses_keys in position.pop("stale", {}).items()}
-        stale |= dict.fromkeys(self._with_rows(added, is_added=True), True)
+        stale = {
+            int(oid): layouts.Staleness.from_stored(value) for oid, value in position.pop("stale", {}).items()
+        }
+        stale |= dict.fromkeys(self._with_rows(added, is_added=True), layouts.Staleness(True, None))
         read = [table for table in catalog.referenced_first() if table in added or table.root.oid in stale]
-        sweep = [oid for oid in stale if stale[oid]]
-        return {**position, **start_snapshot(connection, read), "again": [*stale], "sweep": sweep}
+        skipped, only_new = set(), []
+        for table in read:
+            loses_keys, parts = stale.get(table.root.oid, (False, None))
+            # Without a topic to compare, the missing keys are reported as a truncation of the whole table.
+            if parts is not None and not (loses_keys and self.destination is None):
+                skipped |= {part.oid for part in table.parts}.difference(parts)
+                only_new += parts if table.has_only_inserts else []
+        sweep = [oid for oid in stale if stale[oid].loses_keys]
+        plan = {"again": [*stale], "sweep": sweep, "only_new": only_new}
+        return {**position, **start_snapshot(connection, read, skipped), **plan}
 
     def _begin(self, connection: Any, catalog: Catalog) -> Position:
         """Check the tables, recreate the slot, open a transaction on its snapshot, and return the position."""
@@ -463,6 +493,7 @@ class PostgresSource(Source):
         return {
             "database": system,
             "lsn": lsn,
+            "last": [],
             "checked": [lsn, _oldest_transaction(connection)],
             **self._identifiers(tables, current),
             **start_snapshot(connection, catalog.referenced_first()),
@@ -491,7 +522,7 @@ class PostgresSource(Source):
         Raises:
             ConnectorError: Changes have been lost.
         """
-        if cause := self._slot_problem(connection, position):
+        if cause := self._slot_problem(connection, catalog, position):
             raise _changes_lost(cause)
         position = self._checked(connection, catalog, position, "0")
         if "snapshot" in position or "stale" in position:
@@ -499,10 +530,10 @@ class PostgresSource(Source):
         return position
 
     def _checked(self, connection: Any, catalog: Catalog, position: Position, lock_timeout: str) -> Position:
-        """Look up and review the tables, after making sure that the connector's publication does not block updates."""
+        """Look up and review the tables, after adapting the connector's publications to their replica identities."""
         with _repeatable_read(connection, lock_timeout):
             tables = catalog.tables()
-            if self._publication is not None or not Publications(connection, self._slot).unblock_updates(
+            if self._publication is not None or not Publications(connection, self._slot).follow_identities(
                 tables
             ):
                 return self._reviewed(connection, catalog, tables, position)
@@ -521,7 +552,7 @@ class PostgresSource(Source):
             "memberships": [table.membership and table.membership.oid for table in tables],
         }
 
-    def _slot_problem(self, connection: Any, position: Position) -> str | None:
+    def _slot_problem(self, connection: Any, catalog: Catalog, position: Position) -> str | None:
         """Return the reason why the slot cannot supply the log after `position`, if there is one."""
         [(system,)] = connection.execute(_SYSTEM).fetchall()
         slot = connection.execute(_SLOT, [self._slot]).fetchone()
@@ -536,7 +567,25 @@ class PostgresSource(Source):
                 f"the replication slot {self._slot!r} was recreated or read by another client: it starts at "
                 f"{slot[0]}, but the stored position is {position['lsn']}"
             )
+        if not self._has_history(connection, catalog, slot[0], position):
+            return "the database was restored to an earlier state, and lacks changes that were copied"
         return None
+
+    def _has_history(self, connection: Any, catalog: Catalog, slot_lsn: str, position: Position) -> bool:
+        """Return whether the log from the slot to the position ends with the transaction that was read last."""
+        start, end, last = parse_lsn(slot_lsn), parse_lsn(position["lsn"]), position.get("last")
+        if _select_lsn(connection, "SELECT pg_current_wal_insert_lsn()::text") < end:
+            return False
+        expected = last if last and last[0] >= start else None
+        if last is None or (start == end and expected is None):  # earlier releases did not store it
+            return True
+        changes = Changes(TextRowDecoder(connection), lambda *definition: None, lambda relation: None)
+        changes.end_lsn = max(end, last[0] + 1) if last else end  # it may be partly stored
+        self._wait_for_slot(connection)
+        with closing(ChangeLog(self._arguments())) as log:
+            log.start(self._slot, slot_lsn, catalog.publications, connection)
+            _receive(connection, log, changes)
+        return changes.last == expected
 
     def _table_problem(self, tables: list[Table], position: Position) -> str | None:
         """Return the reason why the log lacks changes to a table, if there is one."""
@@ -547,10 +596,9 @@ class PostgresSource(Source):
                 return f"publication {publication!r} does not have {table.name}: the table was recreated or removed"
             if table.root.oid != oid:
                 return f"table {table.name} was recreated or replaced by another table"
-            if self._publication is None and not table.identity_problem and not publishes_updates(table):
-                return (
-                    f"table {table.name} has gained a replica identity, but only its inserts were published"
-                )
+            is_followed = publishes_updates(table) or table.has_only_inserts
+            if self._publication is None and not (table.identity_problem or is_followed):
+                return f"table {table.name} has a replica identity, but only its inserts were published"
         return None
 
     def _reviewed(
@@ -573,35 +621,53 @@ class PostgresSource(Source):
         current = [layouts.layout_of(connection, table, earlier.get(at)) for at, table in enumerate(tables)]
         reviewed = {**position, **self._identifiers(tables, current)}
         checked_lsn, oldest = position.get("checked", ("", 0))
+        partitions = reviewed.pop("partitions", ())
         for at, before in earlier.items():
             table, now = tables[at], current[at]
+            layouts.check_key_kept(table, before)
+            self._check_identity(table, before)
             logged = [relation for relation in self._logged if relation.oid == table.root.oid]
             changes = [
                 *layouts.column_changes(connection, table, before, now, defaults.get(table.name, ())),
                 *layouts.file_changes(connection, table, before, now, oldest),
                 *layouts.logged_changes(before, now, logged),
             ]
+            if any(root == table.root.oid and str(part) not in now.parts for root, part in partitions):
+                changes.append(layouts.Change("a partition was added and removed", True, parts=()))
             if "memberships" in position and position["memberships"][at] != reviewed["memberships"][at]:
-                changes.append(
-                    layouts.Change("it was published again, or its row filter or column list changed", True)
-                )
+                # A table of which only inserts were captured so far may continue in the publication of all changes.
+                is_certain = self._publication is not None or "update" in before.operations
+                reason = "it was published again, or its row filter or column list changed"
+                changes.append(layouts.Change(reason, True, is_certain))
             if not before.versions and now.key and self._has_truncation_record(table.relation):
                 changes.append(layouts.Change("not all readers apply its truncation record", True))
-            layouts.check_followed(connection, table, before, now, changes)
-            if changes and now.key:
+            if not now.key:
+                layouts.check_keyless(connection, table, changes, self._slot)
+            elif changes:
                 stale, oid = reviewed.get("stale", {}), str(table.root.oid)
-                loses_keys = stale.get(oid, False) or any(change.loses_keys for change in changes)
-                reviewed["stale"] = {**stale, oid: loses_keys}
+                known = layouts.Staleness.from_stored(stale[oid]) if oid in stale else layouts.Staleness()
+                reviewed["stale"] = {**stale, oid: reduce(layouts.Staleness.after, changes, known).stored()}
         self._logged.clear()
         if checked_lsn != position["lsn"] or reviewed != position:  # an idle source stores nothing
             reviewed["checked"] = [position["lsn"], _oldest_transaction(connection)]
         return reviewed
 
+    def _check_identity(self, table: Table, before: layouts.Layout) -> None:
+        """Raise `ConnectorError` if a captured table's updates and deletes are wanted, but are not in the log."""
+        is_own = self._publication is None
+        # The second publication may have been limited to inserts for another table.
+        if is_own and table.identity_problem and before.key and "update" in before.operations:
+            raise ConnectorError(
+                f"the updates and deletes of table {table.name} cannot be captured any more, because "
+                f"{table.identity_problem}. Correct that, and the table is read again"
+            )
+        checks.check_identity(table, self._slot)
+
     def _has_truncation_record(self, relation: Relation) -> bool:
         """Return whether the topic reports a TRUNCATE as 0.4.0 did."""
         if self.destination is None:
             return False
-        rows = self._rows_of(relation)
+        rows = self._rows_of(relation.topic)
         rows.read()
         return relation.qualified in rows.truncated
 
@@ -636,11 +702,22 @@ class PostgresSource(Source):
                 position = {**position, "sweep": []}
                 for records, reached in read_snapshot(connection, tables, position):
                     position = dict(reached)
-                    yield records, position
+                    if position["after"][0] in position.get("only_new", ()):
+                        records = self._with_new_keys(records)
+                    if records:
+                        yield records, position
                 position = finished(position)
             connection.execute("COMMIT")
         self._columns(connection, catalog).store(catalog.referenced_first(), position)
         return position
+
+    def _with_new_keys(self, records: list[Record]) -> list[Record]:
+        """Return those records of one table whose keys the topic does not have."""
+        if self.destination is None:
+            return records
+        rows = self._rows_of(records[0].topic)
+        rows.read()
+        return [record for record in records if rows.digest(record.key) is None]
 
     def _restarted(self, connection: Any, catalog: Catalog, position: Position) -> Position:
         """Open a transaction on a later snapshot, and plan to read the rewritten tables from that."""
@@ -687,11 +764,12 @@ class PostgresSource(Source):
                     complete(connection, catalog, changes.records, changes.incomplete)
                 records = changes.drain()
                 is_far = changes.committed_to - parse_lsn(position["lsn"]) >= LOG_BYTES_IDLE
-                if records or is_far or "within" in position or changes.truncated:
+                if records or is_far or "within" in position or changes.truncated or end is not None:
                     position = _advanced(position, changes)
                 is_idle = not (records or changes.truncated)
                 self._is_checked = False
-                is_due = self._logged or (is_idle and self._is_ending) or now_ms() >= check_ms
+                is_altered = self._logged or "partitions" in position
+                is_due = is_altered or (is_idle and self._is_ending) or now_ms() >= check_ms
                 if end is None and is_due:
                     started_ms = now_ms()
                     position = self._rechecked(connection, catalog, position)
@@ -709,10 +787,9 @@ class PostgresSource(Source):
 
     def _decoder(self, connection: Any, catalog: Catalog, position: Position) -> Changes:
         """Return a decoder for the log after `position`."""
-        from psycopg.adapt import Transformer
-
         columns = self._columns(connection, catalog)
-        known = {table.root.oid: table.relation for table in catalog.referenced_first()}
+        tables = catalog.referenced_first()
+        known = {table.root.oid: table.relation for table in tables}
 
         def logged_relation(*definition: Any) -> Relation | None:
             if self._excluded and changes.transaction is not None:  # a new column needs its number
@@ -728,20 +805,25 @@ class PostgresSource(Source):
                     columns.store(catalog.referenced_first(), position)
             return relation
 
-        changes = Changes(TextRowDecoder(Transformer(connection)), logged_relation)
+        def reject_keyless(relation: Relation) -> None:
+            # The log was written with the publication's settings of that time.
+            for table in tables:
+                if table.name == relation.as_written and not table.has_only_inserts:
+                    raise layouts.outdated_rows(table, "it has had updates or deletes", self._slot)
+
+        changes = Changes(TextRowDecoder(connection), logged_relation, reject_keyless)
+        changes.last = position.get("last")
         changes.committed_to = parse_lsn(position["lsn"])
         changes.partly_stored = tuple(position.get("within", (0, 0)))
         changes.start_lsns = {
             int(oid): parse_lsn(table["lsn"]) for oid, table in position.get("reread", {}).items()
         }
-        changes.ranks = {table.root.oid: rank for rank, table in enumerate(catalog.referenced_first())}
+        changes.ranks = {table.root.oid: rank for rank, table in enumerate(tables)}
         changes.truncated = None if self.destination is None else []
         return changes
 
     def _rechecked(self, connection: Any, catalog: Catalog, position: Position) -> Position:
         """Repeat the checks of the tables while streaming."""
-        from psycopg.errors import LockNotAvailable
-
         # The application is altering a table; the next check sees the result.
         with suppress(LockNotAvailable):
             position = self._checked(connection, catalog, position, "1s")
@@ -817,6 +899,11 @@ def _receive(connection: Any, log: ChangeLog, changes: Changes) -> None:
 def _advanced(position: Position, changes: Changes) -> Position:
     """Return the position after the changes decoded so far."""
     position = {**position, "lsn": format_lsn(changes.committed_to)}
+    if changes.last is not None:
+        position["last"] = changes.last
+    if changes.partitions:  # the next check looks for them in the catalog
+        position["partitions"] = [*position.get("partitions", ()), *map(list, changes.partitions)]
+        changes.partitions.clear()
     position.pop("within", None)
     if changes.transaction is not None:
         # A truncation is repeated after a crash, until all of its tombstones are stored.

@@ -1,7 +1,5 @@
 """Look up captured tables in PostgreSQL's catalog: their columns, keys, partitions and replica identities."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Any, Final
@@ -123,12 +121,19 @@ class Table(msgspec.Struct, frozen=True):
         return self.relation.as_written
 
     @property
+    def has_only_inserts(self) -> bool:
+        """Whether its publication says that only inserts are wanted."""
+        return self.membership is not None and self.membership.operations == ["insert"]
+
+    @property
     def identity_problem(self) -> str | None:
-        """The reason why the log cannot identify updated and deleted rows, or `None` if it can."""
+        """The reason why the log cannot report updates and deletes, or `None` if it can."""
         if self.unpublished_key:
             return f"its key includes {', '.join(self.unpublished_key)}, which the change log omits"
-        if not self.relation.keys:
-            return "it has no primary key"
+        if not self.relation.keys and self.is_partitioned:  # a new partition does not inherit FULL
+            return "it is partitioned and has no primary key"
+        if not self.relation.keys and self.root.identity != _FULL:
+            return f"it has no primary key (run ALTER TABLE {self.root.name} REPLICA IDENTITY FULL)"
         key = {self.relation.columns[index] for index in self.relation.keys}
         for part in (self.root, *self.parts):
             subject = "it" if part is self.root else f"its partition {part.name}"

@@ -8,14 +8,14 @@
 The conversion uses the loaders of psycopg 3, some of which this module replaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from datetime import date, datetime, time
+from datetime import time
 from typing import Any, Final
 
 import msgspec
+lazy from psycopg.types import TypeInfo
 
+from streamlog.dates import date, datetime
 from streamlog.files.column_types import decimal_spec
 
 TEXT_FORMAT: Final = 0
@@ -27,6 +27,7 @@ DEFAULT_LOADERS: Final = ("bool", "bytea", "int2", "int4", "int8", "oid", "text"
 COLUMN_TYPES: Final = {
     16: "boolean", 17: "binary", 20: "integer", 21: "integer", 23: "integer", 26: "integer", 700: "double",
     701: "double", 1082: "date", 1083: "time", 1114: "timestamp", 1184: "timestamptz", 1700: "decimal",
+    1186: "duration", 2950: "uuid",
 }  # fmt: skip
 """The types of `streamlog.files.column_types`, by OID."""
 _PYTHON_TYPES: Final[dict[str, type]] = {
@@ -130,8 +131,6 @@ def _loader_of(connection: Any, oid: int) -> Any:
         learn(connection, [same_as])
         return adapters.get_loader(same_as, TEXT_FORMAT)
     if element:
-        from psycopg.types import TypeInfo
-
         TypeInfo(name, element, oid).register(connection)
         return adapters.get_loader(oid, TEXT_FORMAT)
     return adapters.get_loader(TEXT, TEXT_FORMAT)

@@ -1,10 +1,8 @@
 """The PostgreSQL dialect, which is accessed through psycopg 3 by default."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
-from datetime import UTC, date
+from datetime import UTC
 from decimal import Context, Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -23,6 +21,7 @@ from streamlog.connectors.databases.postgres_copy import copy_rows
 from streamlog.connectors.databases.postgres_sequences import SEQUENCES, ColumnSequence
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.sql_types import is_money, is_number_type, sa, without_domains
+from streamlog.dates import date
 from streamlog.errors import ConnectorError
 
 _LOGIN_REJECTED: Final = re.compile(

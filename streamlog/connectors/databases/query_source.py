@@ -16,8 +16,6 @@ On MySQL, an expression may depend on the session's time zone, so a position in 
 UTC offset at which they were read. It stores that offset; a position without one was read in UTC.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -29,21 +27,6 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.config.durations import Duration, in_unit_of
-from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.mysql import zone_name
-from streamlog.connectors.databases.other_databases import is_same_database, join_other_databases
-from streamlog.connectors.databases.seen_rows import SeenRows
-from streamlog.connectors.databases.source_dialects import (
-    all_columns,
-    as_double,
-    correct_types,
-    shortest_single,
-    source_dialect,
-)
-from streamlog.connectors.databases.sql_types import sa
-from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
-from streamlog.connectors.databases.topic_rows import TopicRows, digest_of
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination
 from streamlog.connectors.running.excluded_columns import NO_COLUMNS, ExcludedColumns
@@ -55,6 +38,21 @@ from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime
 from streamlog.values.descriptions import Description
 from streamlog.values.numbers import ENCODER
+lazy from streamlog.connectors.databases.databases import Database
+lazy from streamlog.connectors.databases.dialects import database_for
+lazy from streamlog.connectors.databases.mysql import zone_name
+lazy from streamlog.connectors.databases.other_databases import is_same_database, join_other_databases
+lazy from streamlog.connectors.databases.seen_rows import SeenRows
+lazy from streamlog.connectors.databases.source_dialects import (
+    all_columns,
+    as_double,
+    correct_types,
+    shortest_single,
+    source_dialect,
+)
+lazy from streamlog.connectors.databases.sql_types import sa
+lazy from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
+lazy from streamlog.connectors.databases.topic_rows import TopicRows, digest_of
 
 ROWS_MAX: Final = 2_000
 EQUAL_ROWS_MAX: Final = 1_000_000

@@ -7,8 +7,6 @@ The state is in rows of the offsets table, so it changes atomically with the pos
     field [SCHEMA,TABLE,null] of TOPIC       the other rows cover the records that an earlier release wrote
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 import msgspec

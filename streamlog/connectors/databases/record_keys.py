@@ -1,7 +1,5 @@
 """The use of record keys by a database sink: apply `key_ignore`, and find the records that would replace others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,8 +10,9 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, entry_of
 from streamlog.connectors.databases.postgres_changes import TABLE
 from streamlog.connectors.databases.table_checks import first_stored, row_key
-from streamlog.connectors.databases.tables import Target
-from streamlog.connectors.running.schema_headers import key_schema, with_key_schema
+from streamlog.connectors.databases.tables import Target, split_key
+from streamlog.connectors.running.schema_headers import WINDOW, key_schema, with_key_schema
+from streamlog.connectors.running.sink import GroupUse
 from streamlog.errors import ConnectorError
 from streamlog.files.change_headers import table_of
 from streamlog.record import Record
@@ -37,6 +36,25 @@ def without_row_key(record: Record, target: Target | None, has_key_option: bool)
         return None
     table = table_of(record)
     return replace(record, key=None if table is None else msgspec.json.encode({TABLE: table}))
+
+
+def group_use(target: Target | None, key: str | None, names: list[str], has_windows: bool) -> GroupUse:
+    """Return the use of a view's grouping columns by a table, or by a new one with the option `key`."""
+    bounds = list(WINDOW * has_windows)
+    if target is None:
+        keys = [] if key is None else split_key(key, dict.fromkeys(names))
+        by_column = {name: name for name in (*names, *bounds)}
+    else:
+        keys = target.keys
+        by_column = target.by_column({name: name for name in (*names, *bounds)})
+    own_keys = (
+        [by_column[column] for column in keys] if by_column.keys() >= set(keys) and keys != [KEY] else []
+    )
+    if target is None or (target.is_inferred and keys != [KEY]):
+        return GroupUse(names + bounds * bool(own_keys), own_keys)
+    # A primary key called `key` holds the whole record key, even if a grouping column has that name.
+    present = [name for column, name in by_column.items() if target.has_column(column)]
+    return GroupUse([name for name in present if keys != [KEY] or name.lower() != KEY], own_keys)
 
 
 def replacing_records(

@@ -10,8 +10,6 @@ A table gets its row with its first record, and one without a row needs nothing 
 a `refill` row was stored by a release that did not record tables.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final
@@ -25,7 +23,7 @@ _DROPPED: Final = -1
 """The offset of a table that has not been created again. It causes no further rewind."""
 _TABLE_ROW: Final = re.compile(r"table (\[.*\]) of (.*)")
 
-Rows = Mapping[str, int]
+type Rows = Mapping[str, int]
 
 
 def written_tables(rows: Rows) -> list[tuple[str, TableName]]:

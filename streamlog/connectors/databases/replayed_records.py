@@ -3,8 +3,6 @@
 When a position moves back, the row `reached KEY` of the offsets table keeps its highest value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

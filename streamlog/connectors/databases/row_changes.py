@@ -1,7 +1,5 @@
 """Represent changes to rows, and order them so that they satisfy the constraints of their tables."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

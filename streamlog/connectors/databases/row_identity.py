@@ -11,8 +11,6 @@ records without those fields are rejected. The sink stores this decision togethe
 A record key that the key columns cannot hold selects no row in any case, so it decides nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Execute row changes, and find those that the database rejects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -29,7 +27,7 @@ ROWS_MIN: Final = 50
 KEYS_MAX: Final = 500
 """The maximum number of keys in one condition."""
 
-_Failure = tuple[Change, ValueError]
+type _Failure = tuple[Change, ValueError]
 
 
 class RowWriter:

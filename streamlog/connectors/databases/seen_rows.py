@@ -5,8 +5,6 @@
 The digests are split across fields because only the fields that have changed are stored after a batch.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Column types are named as in `streamlog.files.column_types`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import struct
@@ -31,6 +29,7 @@ _SQLITE_TYPES: Final = {
     "time": r"TIME",
     "timestamp": r"DATETIME|TIMESTAMP( WITHOUT TIME ZONE)?",
     "timestamptz": r"TIMESTAMPTZ|TIMESTAMP WITH TIME ZONE",
+    "uuid": r"UUID",
     "binary": r"BLOB|(VAR)?BINARY",
 }
 _MYSQL_TYPES: Final = {

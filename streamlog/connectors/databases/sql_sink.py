@@ -21,8 +21,6 @@ in its own transaction:
 Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -33,46 +31,36 @@ from typing import Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.connectors.databases import refills
-from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
-from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.entries import (
-    Fields,
-    RowEntry,
-    entry_of,
-    is_captured,
-)
-from streamlog.connectors.databases.moved_keys import MovedKeys
-from streamlog.connectors.databases.nul_characters import may_have_nul, without_nuls
-from streamlog.connectors.databases.record_fields import nulled_columns
-from streamlog.connectors.databases.record_keys import replacing_records, without_row_key
-from streamlog.connectors.databases.replayed_records import REACHED, AppendedRecords, reached_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
-from streamlog.connectors.databases.row_identity import Identified, RowIdentity, missing_key
-from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
-from streamlog.connectors.databases.sql_types import sa, value_kind
-from streamlog.connectors.databases.table_checks import (
-    Key,
-    count_other_rows,
-    is_empty,
-    row_key,
-)
-from streamlog.connectors.databases.table_columns import table_columns
-from streamlog.connectors.databases.table_definitions import TableDefinitions, late_columns
-from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
-from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
-from streamlog.connectors.databases.text_columns import may_become_text
-from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.replaced_rows import has_keys
-from streamlog.connectors.running.schema_headers import with_key_schema
-from streamlog.connectors.running.sink import Batches, Repeated, Sink, Written
-from streamlog.connectors.running.sink_positions import current_positions
+from streamlog.connectors.running.sink import Batches, GroupUse, Repeated, Sink, Written
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.wording import invalid_argument
-from streamlog.files.change_headers import is_change, table_of
-from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
+lazy from streamlog.connectors.databases import refills
+lazy from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
+lazy from streamlog.connectors.databases.dialects import database_for
+lazy from streamlog.connectors.databases.entries import Fields, RowEntry, entry_of, is_captured
+lazy from streamlog.connectors.databases.moved_keys import MovedKeys
+lazy from streamlog.connectors.databases.nul_characters import may_have_nul, without_nuls
+lazy from streamlog.connectors.databases.record_fields import nulled_columns
+lazy from streamlog.connectors.databases.record_keys import group_use, replacing_records, without_row_key
+lazy from streamlog.connectors.databases.replayed_records import REACHED, AppendedRecords, reached_rows
+lazy from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
+lazy from streamlog.connectors.databases.row_identity import Identified, RowIdentity, missing_key
+lazy from streamlog.connectors.databases.row_statements import ROWS_MIN, RowWriter
+lazy from streamlog.connectors.databases.sql_types import sa, value_kind
+lazy from streamlog.connectors.databases.table_checks import Key, count_other_rows, is_empty, row_key
+lazy from streamlog.connectors.databases.table_columns import table_columns
+lazy from streamlog.connectors.databases.table_definitions import TableDefinitions, late_columns
+lazy from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
+lazy from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
+lazy from streamlog.connectors.databases.text_columns import may_become_text
+lazy from streamlog.connectors.running.missing_columns import FILE, LINE
+lazy from streamlog.connectors.running.replaced_rows import has_keys
+lazy from streamlog.connectors.running.schema_headers import with_key_schema
+lazy from streamlog.connectors.running.sink_positions import current_positions
+lazy from streamlog.files.change_headers import is_change, table_of
+lazy from streamlog.files.source_tables import SourceTable
 
 OFFSETS: Final = "streamlog_offsets"
 _HISTORY_BATCHES_MAX: Final = 50
@@ -103,7 +91,7 @@ def sql(
             is written to a table of the same name.
         key: The column that identifies a row: a unique column of an existing table, or the primary key of a
             table that the sink creates. Defaults to the table's primary key, which is `"key"` in a new table if
-            records have keys. For a composite key, pass a list or `"city,minute"`.
+            records have keys, and `"_key"` for a view. For a composite key, pass a list or `"city,minute"`.
         key_ignore: Whether to append each record although it has a key. The default is `True` for event stores
             and declared topics of events, and `False` for tables. Otherwise the sink stops before a record
             replaces another, unless you have passed `key` or created the table.
@@ -235,6 +223,10 @@ class SqlSink(Sink):
             column.lower(): "" if column in target.untyped else value_kind(kind)
             for column, kind in target.types.items()
         }
+
+    def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
+        [name] = self._table_names([example])
+        return group_use(self._existing(name, example), self._key, names, has_windows)
 
     def close(self) -> None:
         self._moved_keys.close()
@@ -377,22 +369,31 @@ class SqlSink(Sink):
             is_new = [record.offset >= reached.get(f"{topic}-{record.partition}", 0) for record in own]
             yield from replacing_records(self._database, self._existing(name, own[0]), own, is_new)
 
-    def count_other_rows(self, batches: Batches) -> Mapping[str, int]:
+    def count_other_rows(self, batches: Batches) -> Mapping[str, int | None]:
         keys: dict[Target, set[Key | None]] = {}
+        is_trimmed = False
         for records in batches:
-            if records is None:  # rows may come from records that retention has deleted
-                return {}
-            for name, entries in self._by_table(records).items():
+            is_trimmed |= records is None
+            for name, entries in self._by_table(records or []).items():
                 if target := self._existing(name, entries[0].record):
                     keys.setdefault(target, set()).update(row_key(target, entry) for entry in entries)
-        recorded = refills.written_tables(self._positions)
-        return {
-            target.table.fullname: count
-            for target, found in keys.items()
-            if _marker(target) not in self._positions
-            and len({place.split(" ")[0] for place, table in recorded if table == target.name}) <= 1
-            and (count := count_other_rows(self._database, target, list(filter(None, found))))
+        writers: dict[TableName, set[str]] = {}
+        for place, table in refills.written_tables(self._positions):
+            writers.setdefault(table, set()).add(place.split(" ")[0])
+        without_records = writers.keys() - {target.name for target in keys}
+        counts: dict[str, int | None] = {
+            ".".join(filter(None, table)): None
+            for table in without_records
+            if self._connector in writers[table]
         }
+        for target, found in keys.items():
+            if (count := count_other_rows(self._database, target, list(filter(None, found)))) != 0:
+                # Other rows may come from records that retention has deleted, replaced fields or other connectors.
+                is_unclear = (
+                    is_trimmed or _marker(target) in self._positions or len(writers.get(target.name, ())) > 1
+                )
+                counts[target.table.fullname] = None if is_unclear else count
+        return counts
 
     def check_written_records(self, connector: str, batches: Batches) -> None:
         """Find the tables that an earlier release has left identified by fields. This runs once per connector."""

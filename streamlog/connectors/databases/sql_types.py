@@ -1,7 +1,5 @@
 """SQLAlchemy, which is imported on first use because it is optional, and tests of its column types."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

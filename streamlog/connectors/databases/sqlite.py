@@ -4,11 +4,9 @@ A table may hold a key in several spellings. SQLite compares dates and times as 
 `10:00:00.000000` are different keys. A column without a type also tells `12` from `"12"`, which a record key does not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, time
+from datetime import time
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -28,6 +26,7 @@ from streamlog.connectors.databases.databases import (
     execute_raw,
 )
 from streamlog.connectors.databases.sql_types import AnyValue, is_number_type, sa
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError, ConnectorError
 
 _TRANSIENT: Final = re.compile("locked|busy|disk")

@@ -1,7 +1,5 @@
 """Compare a table with its records, to find the rows that they do or do not account for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -21,7 +19,7 @@ _VALUES_MAX: Final = 900
 _UNCHECKABLE: Final = (ValueError, ConnectorError)
 """The errors for an invalid key or a missing privilege. If they matter, the write reports them."""
 
-Key = tuple[Any, ...]
+type Key = tuple[Any, ...]
 
 
 def row_key(target: Target, entry: RowEntry) -> Key | None:
@@ -57,17 +55,19 @@ def first_stored(database: Database, target: Target, keys: Sequence[Key]) -> int
     return None
 
 
-def count_other_rows(database: Database, target: Target, keys: Sequence[Key]) -> int:
-    """Return the number of rows that have none of these keys, or 0 if a plain comparison cannot tell."""
-    if not target.keys or target.equality.casts or target.spellings or target.has_quoted_keys:
+def count_other_rows(database: Database, target: Target, keys: Sequence[Key]) -> int | None:
+    """Return the number of rows that have none of these keys, or `None` if a plain comparison cannot tell."""
+    if not target.keys:
         return 0
+    if target.equality.casts or target.spellings or target.has_quoted_keys:
+        return None
     count = sa.select(sa.func.count()).select_from(target.table)
     with suppress(*_UNCHECKABLE), database.transaction() as connection:
         others: int = connection.scalar(count)
         for start in range(0, len(keys), KEYS_MAX):
             others -= connection.scalar(count.where(_has_key(target, keys[start : start + KEYS_MAX])))
         return max(others, 0)
-    return 0
+    return None
 
 
 def _has_key(target: Target, keys: Sequence[Key]) -> Any:

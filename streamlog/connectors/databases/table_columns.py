@@ -4,8 +4,6 @@ A batch needs `row_identity.py` and `row_changes.py` instead if its records must
 tombstone, a new field or a value that does not fit, or it is not plain which row a key selects.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from functools import partial
@@ -23,7 +21,7 @@ from streamlog.files.typed_columns import BatchTypes, examples, field_reader, re
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
 
-Columns = dict[str, list[Any]]
+type Columns = dict[str, list[Any]]
 
 _JSON: Final = re.compile(b'[{"]')
 

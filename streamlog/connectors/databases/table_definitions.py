@@ -6,8 +6,6 @@ columns whose types came from a header follow later rows. A column that has only
 first values. A column that becomes text gets its earlier cells back; see `written_cells.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from decimal import Decimal
 from difflib import get_close_matches
@@ -335,6 +333,8 @@ class TableDefinitions:
 
     def _primary_key(self, entries: list[RowEntry]) -> list[str]:
         first = next((entry for entry in entries if entry.key), None)
+        if first is not None and key_schema(first.record).has_group_columns:
+            return [ALTERNATE_KEY]  # a grouping column can be NULL, so it cannot be in the primary key
         if first is not None and isinstance(first.key, dict):
             complete = [key for key in first.all_keys() if None not in key.values()]
             widest = max(complete or [first.key], key=len)
@@ -347,8 +347,10 @@ class TableDefinitions:
         for entry in keyed:
             fields = {self._spelling(name): value for name, value in (entry.fields or {}).items()}
             schema = value_schema(entry.record)
-            if hides_key(fields, to_text(entry.key)) or (
-                schema and schema.described and KEY in schema.omitted
+            if (
+                key_schema(entry.record).has_group_columns
+                or hides_key(fields, to_text(entry.key))
+                or (schema and schema.described and KEY in schema.omitted)
             ):
                 return ALTERNATE_KEY
         return KEY

@@ -4,8 +4,6 @@ A dot is ambiguous, because topics and tables may have one in their name. A conn
 written. Otherwise an ambiguous option is an error, and for other names a table with the whole name takes precedence.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from enum import Enum, auto

@@ -14,8 +14,6 @@ The second field is the prefix of the keys that are digests. Without it, such ro
 that 0.4.0 began. Those may also have the field `by_id`, which keeps the plain text of an `id` column as the key.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

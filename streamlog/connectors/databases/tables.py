@@ -1,7 +1,5 @@
 """Describe an existing table, and convert entries to its rows."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
@@ -36,7 +34,7 @@ INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
 
 _NULL_DEFAULT: Final = re.compile(r'\(*NULL(::[a-z_ ."]+|[\d(),\[\]])*', re.IGNORECASE)
-_Index = dict[Any, str | None]
+type _Index = dict[Any, str | None]
 """The collation of each column in an index. An expression or a prefix has the name `None`."""
 
 

@@ -1,7 +1,5 @@
 """The rules for text columns that the database and Parquet sinks share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ The keys are kept in a temporary SQLite file, because a table can be larger than
 in headers, but not their connector. So nothing is deleted while another connector copies a table of the same name.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ A database converts `YES` to `true` and `4.50` to `4.5`, and has no value for `N
 A row gets its record's cell only if it has the value that the sink wrote, so changes by other programs remain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import Any

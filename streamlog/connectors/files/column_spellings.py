@@ -4,11 +4,8 @@ Otherwise the headers `Amount` and `amount` of two daily files would give two co
 The topic is the only storage. A position keeps the names that its file has.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -16,9 +13,7 @@ from streamlog.client.reading.newest_record import newest_record
 from streamlog.errors import AuthorizationError
 from streamlog.files.column_types import HEADER
 from streamlog.files.json_paths import fields_of
-
-if TYPE_CHECKING:
-    from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients
 
 
 class ColumnSpellings:

@@ -5,8 +5,6 @@ file is finished and the row has a cell for every column. If the row then contin
 again in full, and from then on the rows of that file wait for their newline.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, Final

@@ -7,28 +7,24 @@ This happens when a source starts. A position records where it was written, so t
 Content must still confirm each match. Of two connectors that the user has named, the second one stops.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
-from streamlog.connectors.files.source_options import FileOptions
+from streamlog.connectors.files.source_options import NO_FORMAT, FileOptions
 from streamlog.connectors.old_positions import LOCAL_TIMES_FIELD, SHARES_FIELD, is_log, upgraded_files
 from streamlog.connectors.running.positions import Position, stored_positions
 from streamlog.connectors.running.standby import runner_of
 from streamlog.errors import ConnectorError, StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 ORIGIN_FIELD: Final = "streamlog.origin"
 
@@ -43,6 +39,7 @@ class Origin(msgspec.Struct, frozen=True):
     """Whether a predicate or transform applied, so that the topic may lack some of what was read."""
     parsing: str
     """The options that decide what a record is."""
+    is_format_implied: bool = False
 
 
 def file_positions(cluster: Cluster) -> dict[tuple[str, str], Position]:
@@ -79,11 +76,31 @@ class EarlierReads:
         if other is not None and not (other.is_filtered or self.is_filtered):
             self._siblings[other._name] = listing
 
+    def implied_format(self, listing: Listing, options: FileOptions) -> str | None:
+        """Return the format with which this source, or else another, has begun to copy the files by default."""
+        here = self._origin(options)
+        files = _Files(listing, here)
+        positions = {
+            name: stored
+            for (name, topic), stored in file_positions(self._cluster).items()
+            if topic == self._topic
+        }
+        for name in sorted(positions, key=lambda name: name != self._name):
+            origin = _origin_of(positions[name], msgspec.structs.replace(here, parsing=NO_FORMAT))
+            logs = logs_in(positions[name])
+            if name != self._name:
+                logs = dict(files.translated(logs, origin, rebinds=False))
+            if any(log.last_mark.position for log in logs.values()):
+                if origin.parsing == NO_FORMAT:
+                    return None
+                return "json" if origin.is_format_implied else options.format
+        return options.format
+
     def resume(
         self, position: Position, listing: Listing, options: FileOptions, has_generated_name: bool
     ) -> dict[str, Any]:
         """Return the source's position with current paths, and with the furthest log for each listed file."""
-        here = self._origin(options.parsing)
+        here = self._origin(options)
         self._is_append = options.append
         shares = has_generated_name or position.get(SHARES_FIELD, False)
         files = _Files(listing, here)
@@ -136,21 +153,21 @@ class EarlierReads:
                 self._check_parsing(origin, here, logs)
             yield from ((name, position, log, may_adopt) for log in logs if log.last_mark.position)
 
-    def _origin(self, parsing: str) -> Origin:
+    def _origin(self, options: FileOptions) -> Origin:
         directory = backend_of(self._cluster).directory
         store = None
         if not directory.in_memory and os.path.isdir(directory.location):
             store = os.path.realpath(directory.location), os.stat(directory.location).st_ino
         try:
-            origin = Origin(os.getcwd(), store, self.is_filtered, parsing)
+            origin = Origin(os.getcwd(), store, self.is_filtered, options.parsing, options.is_format_implied)
             msgspec.json.encode(origin)
         except OSError, UnicodeError:  # the working directory was deleted, or a path is not UTF-8
-            return Origin("", None, self.is_filtered, parsing)
+            return Origin("", None, self.is_filtered, options.parsing, options.is_format_implied)
         return origin
 
     def _check_parsing(self, origin: Origin, here: Origin, logs: Iterable[Log]) -> None:
         # Stored origins may list the exclusions.
-        before = re.sub(" ?exclude=.*", "", origin.parsing) or "no format"
+        before = re.sub(" ?exclude=.*", "", origin.parsing) or NO_FORMAT
         if before.casefold() == here.parsing.casefold() or self._is_append:
             return
         for log in logs:

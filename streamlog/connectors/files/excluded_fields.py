@@ -1,7 +1,5 @@
 """Remove the excluded columns from the records of files."""
 
-from __future__ import annotations
-
 import msgspec
 
 from streamlog.connectors.running.excluded_columns import ExcludedColumns

@@ -1,14 +1,12 @@
 """Stop a new export that does not simply add rows: it renames a column, or replaces or repeats earlier files."""
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
-from shlex import quote
 from typing import Final
+lazy from shlex import quote
 
 import msgspec
 
@@ -23,8 +21,8 @@ from streamlog.errors import AuthorizationError, ConnectorError
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import CsvReader
 from streamlog.files.dated_names import RANDOM_ID, DatedName, has_date
-from streamlog.files.documents import split_documents
 from streamlog.record import Record
+lazy from streamlog.files.documents import split_documents
 
 REPEATED_ROWS_MIN: Final = 2
 """Fewer equal rows at the start of two files may be a coincidence."""

@@ -1,14 +1,12 @@
 """Decide whether an export needs a column for record keys, and how it spells them."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Any
 
 from streamlog.connectors.running.replaced_rows import has_keys
-from streamlog.connectors.running.schema_headers import has_binary_key, key_spellings
+from streamlog.connectors.running.schema_headers import has_binary_key, key_schema, key_spellings
 from streamlog.files.change_headers import is_change
 from streamlog.record import Record
 from streamlog.values.described_values import UNDECODABLE
@@ -44,6 +42,8 @@ def key_cell(record: Record, form: str) -> str | None:
 def _has_key_in_value(record: Record) -> bool:
     """Return whether a record's value repeats its key, or each part of a composite key."""
     if is_change(record.headers):  # an imported row has its key columns, or only a number as its key
+        return True
+    if key_schema(record).has_group_columns:
         return True
     with suppress(*UNDECODABLE):
         cells = set(_scalars(DECODER.decode(record.value or b"")))

@@ -1,7 +1,5 @@
 """Recognize a file that has an error message in place of a table, before it replaces the rows of a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

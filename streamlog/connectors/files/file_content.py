@@ -1,7 +1,5 @@
 """Compare the decoded content of files with each other, and with digests of content that was read earlier."""
 
-from __future__ import annotations
-
 import os
 from codecs import getincrementaldecoder
 from collections.abc import Generator, Iterable

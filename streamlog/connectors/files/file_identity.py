@@ -9,8 +9,6 @@ copy, and is not read. Any other file is a new log. Otherwise names count only w
 see `Logs._may_continue`. For an export that is downloaded again, see `Logs._earlier_download`.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,14 +1,13 @@
 """List the files that paths, directories and glob patterns refer to, and those that cannot be listed."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache
 from glob import escape, glob, has_magic
+from itertools import dropwhile
 from stat import S_ISDIR, S_ISLNK, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
 
@@ -72,8 +71,8 @@ def in_rotation_order(files: list[ListedFile], name_of: Callable[[ListedFile], s
     """
     by_log: dict[tuple[str, str], list[tuple[tuple[int, ...], int]]] = {}
     for index, file in enumerate(files):
-        original, rank = rotation_rank(os.path.basename(file.path))
-        by_log.setdefault((os.path.dirname(name_of(file)), original), []).append((rank, index))
+        _, rank = rotation_rank(os.path.basename(file.path))
+        by_log.setdefault(_log_of(file, name_of), []).append((rank, index))
     ordered = list(files)
     for (_, original), ranked in by_log.items():
         # The numbers of part-1 and part-2 do not come from rotation.
@@ -81,6 +80,22 @@ def in_rotation_order(files: list[ListedFile], name_of: Callable[[ListedFile], s
             for (_, position), (_, index) in zip(ranked, sorted(ranked), strict=True):
                 ordered[position] = files[index]
     return ordered
+
+
+def next_in_rotation(
+    file: ListedFile, files: Iterable[ListedFile], name_of: Callable[[ListedFile], str]
+) -> ListedFile | None:
+    """Return the first file with content that follows a file of the same log, among files in rotation order."""
+    log = _log_of(file, name_of)
+    later = dropwhile(lambda other: other != file, files)
+    return next(
+        (other for other in later if other != file and other.size and _log_of(other, name_of) == log), None
+    )
+
+
+def _log_of(file: ListedFile, name_of: Callable[[ListedFile], str]) -> tuple[str, str]:
+    """Return the directory and the name that a file had before rotation."""
+    return os.path.dirname(name_of(file)), rotation_rank(os.path.basename(file.path))[0]
 
 
 class Listing:

@@ -6,8 +6,6 @@ source's paths are examined.
 Sources: logrotate(8) for its suffixes, `dateext`, `extension` and the temporary file of `renamecopy`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final
@@ -78,6 +76,11 @@ def _uncompressed(name: str) -> str:
 def has_data_extension(path: str) -> bool:
     """Return whether a path is named like a CSV or JSON file."""
     return _uncompressed(path.lower()).endswith(_DATA_EXTENSIONS)
+
+
+def is_json_lines_name(path: str) -> bool:
+    """Return whether a path is named like a JSON Lines file."""
+    return _uncompressed(path.lower()).endswith((".jsonl", ".ndjson"))
 
 
 def is_log_path(path: str) -> bool:

@@ -1,7 +1,5 @@
 """Validate the options of `connectors.files`, and create the source that they select."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,18 +8,19 @@ from typing import Any
 from streamlog.client.producing.checks import check_headers
 from streamlog.connectors.files.file_listing import Listing
 from streamlog.connectors.files.file_source import LAKE_HIDDEN, FileSource
-from streamlog.connectors.files.pattern_records import compile_pattern
 from streamlog.connectors.files.source_options import FileOptions
-from streamlog.connectors.files.table_files import TableFiles
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.errors import ConfigError, SerializationError
 from streamlog.files import FilePath, local_path
 from streamlog.files.binary_files import implied_format
 from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.files.csv_options import csv_options
-from streamlog.files.imported_rows import IMPORT_HEADERS
-from streamlog.files.parquet_rows import arrow
 from streamlog.record import Headers, HeadersLike
+lazy from streamlog.connectors.files.json_lines import are_json_lines
+lazy from streamlog.connectors.files.pattern_records import compile_pattern
+lazy from streamlog.connectors.files.table_files import TableFiles
+lazy from streamlog.files.imported_rows import IMPORT_HEADERS
+lazy from streamlog.files.parquet_rows import arrow
 
 
 def files(
@@ -65,8 +64,9 @@ def files(
             CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.
         format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
             --format json` does. `"csv"` reads rows as JSON objects keyed by the header. `"parquet"` reads
-            rows with their types, and is the default if all files are named `.parquet`. Otherwise each line is
-            a record by default.
+            rows with their types, and is the default if all files are named `.parquet`. `"json"` is the default of
+            a new source whose files are all named `.jsonl` or `.ndjson`, unless they are logs. Otherwise it is `"text"`:
+            each line is a record.
         complete: Whether to accept a last line without a newline immediately, and not only once its file is idle.
         encoding: The encoding of the files, such as `"cp1252"` or `"utf-16"`. By default, CSV and JSON must be UTF-8,
             and lines are copied as bytes.
@@ -104,7 +104,9 @@ def files(
     """
     listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
     names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
-    format = _checked_format(format, names, items, has_pattern=bool(first_line or pattern))
+    format, default = _formats(
+        format, names, items, bool(first_line or pattern), bool(key or replace or exclude)
+    )
     groups = None if pattern is None else compile_pattern(pattern)
     layout: dict[str, Any] = {
         "header": header,
@@ -123,20 +125,14 @@ def files(
     start = None if first_line is None else _compile_first_line(first_line)
     keys = _key_columns(key, has_columns=bool(format or pattern))
     _check_replace(replace, append, format)
-    excluded = ExcludedColumns(exclude)
-    if excluded and (not (format or pattern) or any(map(excluded.matches, keys))):
-        message = (
-            f"exclude={exclude!r}: it needs a format, such as --format csv, and cannot name a key column"
-        )
-        raise ConfigError(message, option="exclude")
-    envelopes = envelopes and items is None and not replace
+    excluded = _excluded_columns(exclude, keys, has_columns=bool(format or pattern))
     options = FileOptions(
-        format,
+        "json" if default == "json" else format,
         complete,
         start,
         groups,
         csv._replace(date_order=dates.date_order),
-        envelopes,
+        envelopes and items is None and not replace,
         items,
         keys,
         strip_cr,
@@ -144,25 +140,50 @@ def files(
         append,
         line_time,
         _record_headers(record_headers),
+        default is not None,
     )
     return TableFiles(names, options) if replace else FileSource(names, options)
+
+
+def _formats(
+    format: str | None, names: list[str], items: str | None, has_pattern: bool, needs_format: bool
+) -> tuple[str | None, str | None]:
+    """Return the format that the options decide, and otherwise the default of a new source: "json" or "text"."""
+    found = Listing(names, LAKE_HIDDEN).files if format is None else []
+    checked = _checked_format(format, [file.path for file in found] or names, items, has_pattern)
+    if format or checked or has_pattern:
+        return checked, None
+    if not are_json_lines(found, names):
+        return None, "text"
+    return ("json", None) if needs_format else (None, "json")
+
+
+def _excluded_columns(
+    exclude: str | Iterable[str] | None, keys: Sequence[str], has_columns: bool
+) -> ExcludedColumns:
+    excluded = ExcludedColumns(exclude)
+    if excluded and (not has_columns or any(map(excluded.matches, keys))):
+        message = (
+            f"exclude={exclude!r}: it needs a format, such as --format csv, and cannot name a key column"
+        )
+        raise ConfigError(message, option="exclude")
+    return excluded
 
 
 def _checked_format(format: str | None, names: list[str], items: str | None, has_pattern: bool) -> str | None:
     """Return the given or implied format. Raise `ConfigError` if it conflicts with another option."""
     if format is None:
-        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
-        format = implied_format(found or names, items)
+        format = implied_format(names, items)
     if items is not None and (format != "json" or not isinstance(items, str)):
         raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
     if format == "parquet":
         arrow()
-    if format not in (None, "json", "csv", "parquet") or (format and has_pattern):
-        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
+    if format not in (None, "json", "csv", "parquet", "text") or (format and has_pattern):
+        allowed = "'json', 'csv', 'parquet', 'text'; first_line and pattern require that no format is set"
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
-    return format
+    return None if format == "text" else format
 
 
 def _reject_spreadsheets(names: list[str], format: str | None) -> None:

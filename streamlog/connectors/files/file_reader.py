@@ -6,14 +6,15 @@ copied again in full, and from then on the lines of that log wait for their newl
 A run of NUL bytes at the start of a line is passed over. It is a hole, which logrotate's copytruncate leaves if the
 writer does not append, or which a crash leaves. It holds no data.
 
+A container's line can be split by a rotation. The reader of the later file then also consumes the rest of the earlier
+one, so that both positions move in one batch.
+
 The position moves only past content that was accepted, so a file that is repaired continues where it has stopped.
 """
 
-from __future__ import annotations
-
 import io
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from copy import deepcopy
 from typing import BinaryIO, Final, NamedTuple
@@ -111,9 +112,13 @@ class FileReader:
         splits_lines: Whether each record is one unchanged line.
         is_csv: Whether each record is a CSV row. Holes are not skipped then.
         continues_line: Whether the next content continues a line that was copied without a newline.
+        earlier: The finished readers of the log's earlier files, whose remainders precede this file's content.
     """
 
-    def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules) -> None:
+    def __init__(
+        self, file: ListedFile, logs: Logs, number: str, rules: Rules, earlier: Sequence[FileReader] = ()
+    ) -> None:
+        self.earlier = earlier
         self._file = file
         self._path = file.path
         self._modified_ns = file.modified_ns
@@ -231,7 +236,8 @@ class FileReader:
         log = self._logs[self._number]
         parser = deepcopy(log.parser)
         start = (log.parser.get(OPEN_LINE) or "").encode("latin-1") if self.continues_line else b""
-        content = text = start + content
+        carried = b"".join(reader.remainder for reader in self.earlier)
+        content = text = carried + start + content
         if rules.encoding:
             text = content.decode(rules.encoding, "surrogateescape").encode(errors="surrogateescape")
         rules.bad_rows.clear()
@@ -240,6 +246,7 @@ class FileReader:
                 records, size = rules.split(text, rules.headers, takes_line, takes_record)
                 if not (size or rules.bad_rows):
                     return
+                self._lines -= carried.count(b"\n")
                 segment = Segment(self, records, text, size, self._lines)
                 bad = [(self.origin(self._lines + row.line), row) for row in sorted(rules.bad_rows)]
                 segment = segment._replace(records=rules.refine(segment, bad))
@@ -254,6 +261,11 @@ class FileReader:
             line = content[content.rfind(b"\n", 0, size) + 1 : size]
             if len(line) <= rules.open_line_bytes_max:
                 log.parser[OPEN_LINE] = line.decode("latin-1")
+        for reader in self.earlier:
+            taken = min(size, len(reader.remainder))
+            self._lines += reader.remainder.count(b"\n", taken)
+            reader._advance(taken)
+            size -= taken
         self._advance(size - len(start))
         yield segment
 

@@ -8,8 +8,6 @@ JSON is parsed by `streamlog.files.documents` and `streamlog.files.json_records`
 --format json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -18,18 +16,18 @@ from msgspec.structs import replace
 
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.bad_rows import BadRow
-from streamlog.files.container_logs import ContainerLine, container_line, joined
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
-from streamlog.files.documents import split_documents
-from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
+lazy from streamlog.files.container_logs import ContainerLine, container_line, joined
+lazy from streamlog.files.documents import split_documents
+lazy from streamlog.files.json_records import BadLine, parse_json
 
 LINE_BYTES_MAX: Final = 1 << 24
 DOCUMENT_BYTES_MAX: Final = 1 << 28
 """The most content to buffer for one line and for one document."""
 
-Split = Callable[[bytes, Headers, bool, bool], tuple[list[Record], int]]
+type Split = Callable[[bytes, Headers, bool, bool], tuple[list[Record], int]]
 """A function `(content, headers, takes_line, takes_record)` that returns records and the bytes consumed.
 
 `headers` are added to every record. `takes_line` accepts a last line without a newline. `takes_record`
@@ -44,16 +42,20 @@ def lines(content: bytes, headers: Headers, takes_line: bool, takes_record: bool
 
 
 def container_records(
-    content: bytes, headers: Headers, takes_line: bool, takes_record: bool
+    is_continued: Callable[[], bool], content: bytes, headers: Headers, takes_line: bool, takes_record: bool
 ) -> tuple[list[Record], int]:
-    """Split the log of a container into one record per line of its program."""
+    """Split the log of a container into one record per line of its program. See `without_fragments`."""
     found, size = split_lines(content, takes_line)
-    whole, ends = without_fragments(found, takes_line)
+    whole, ends = without_fragments(found, takes_line, is_continued)
     return [Record(value=line, headers=headers) for line in whole], min(size, ends[-1])
 
 
-def without_fragments(found: list[bytes], is_complete: bool) -> tuple[list[bytes], list[int]]:
+def without_fragments(
+    found: list[bytes], is_complete: bool, is_continued: Callable[[], bool]
+) -> tuple[list[bytes], list[int]]:
     """Join the fragments that a container runtime has written. Those of stdout and stderr can alternate.
+
+    `is_continued` returns whether the log's next file is still to be read, and may have the remaining fragments.
 
     Returns:
         The lines before the first one that lacks its end, unless the file `is_complete`. Also, for each number of
@@ -77,7 +79,7 @@ def without_fragments(found: list[bytes], is_complete: bool) -> tuple[list[bytes
                 del pending[part.stream]
         if not pending:
             ends[-1] = size
-    if is_complete:
+    if is_complete and pending and not is_continued():
         for index, fragments in pending.values():
             whole[index] = joined(whole[index], fragments)
         ends[-1] = size
@@ -100,10 +102,10 @@ def without_returns(records: list[Record]) -> list[Record]:
     ]
 
 
-def _reject_doubtful(fields: str) -> None:
+def _reject_doubtful(fields: list[str]) -> None:
     raise UnsupportedOperationError(
-        f"has an object with only the fields {fields}, which may be a row or describe a record. To store it whole, add "
-        '--no-envelopes (envelopes=False). To store only its value, give it a "key", which may be null'
+        f"has an object with only the fields {', '.join(fields)}, which may be a row or describe a record. To store it "
+        'whole, add --no-envelopes (envelopes=False). To store only its value, give it a "key", which may be null'
     )
 
 

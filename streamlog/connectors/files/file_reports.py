@@ -1,7 +1,5 @@
 """Messages about the files of a source, and the list of the files that it has skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

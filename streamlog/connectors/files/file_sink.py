@@ -11,8 +11,6 @@ Strings that a spreadsheet would interpret as a formula are prefixed with `'` by
 Sources: https://jsonlines.org; RFC 4180 (CSV); OWASP, CSV Injection.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -21,11 +19,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
-from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form, needs_keys
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
-from streamlog.connectors.files.mixed_spellings import respelled
-from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.output_formats import (
     ENDINGS,
     UNSUPPORTED,
@@ -33,11 +27,7 @@ from streamlog.connectors.files.output_formats import (
     OutputFormat,
     endings_of,
 )
-from streamlog.connectors.files.stores import PLACES, S3, store_at
-from streamlog.connectors.running.missing_columns import FILE, LINE
-from streamlog.connectors.running.schema_headers import OPERATION, key_schema, value_schema
-from streamlog.connectors.running.sink import CurrentRows, MissingColumnsError, Sink, Written
-from streamlog.connectors.running.sink_positions import current_positions
+from streamlog.connectors.running.sink import CurrentRows, GroupUse, MissingColumnsError, Sink, Written
 from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import invalid_argument
@@ -45,12 +35,27 @@ from streamlog.files import COMPRESSIONS, FilePath, local_path, open_binary, ope
 from streamlog.files.binary_files import reject_encoded
 from streamlog.files.column_types import converter
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
-from streamlog.files.json_numbers import LOSSLESS
 from streamlog.files.json_paths import fields_of
-from streamlog.files.source_tables import SourceTable
-from streamlog.files.typed_columns import Cells, examples, read_cells
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
+lazy from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
+lazy from streamlog.connectors.files.exported_keys import (
+    BASE64,
+    TEXT,
+    UNDECIDED,
+    key_cell,
+    key_form,
+    needs_keys,
+)
+lazy from streamlog.connectors.files.mixed_spellings import respelled
+lazy from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
+lazy from streamlog.connectors.files.stores import PLACES, S3, store_at
+lazy from streamlog.connectors.running.missing_columns import FILE, LINE
+lazy from streamlog.connectors.running.schema_headers import OPERATION, WINDOW, key_schema, value_schema
+lazy from streamlog.connectors.running.sink_positions import current_positions
+lazy from streamlog.files.json_numbers import LOSSLESS
+lazy from streamlog.files.source_tables import SourceTable
+lazy from streamlog.files.typed_columns import Cells, examples, read_cells
 
 _FLOATS: Final = msgspec.json.Decoder()
 
@@ -207,6 +212,12 @@ class FileSink(Sink):
         if self._format.name not in _SEPARATORS or not os.path.exists(self._output.path):
             return {}
         return dict.fromkeys(map(str.lower, _header(self._format, self._output.path)), "")
+
+    def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
+        columns = [*names, *WINDOW * has_windows] if self.reads else []
+        header = self.column_kinds(example)
+        # A header that lacks all of them is the user's. One that lacks some is from before an edit of the view.
+        return GroupUse(() if header and header.keys().isdisjoint(map(str.lower, names)) else columns)
 
     def is_taken_over(self, topic: str) -> bool:
         return self._output.is_taken_over()
@@ -408,7 +419,10 @@ class _Encoder:
             is_declared = any(key_schema(record).is_declared for record in examples(records))
             # A deletion has no value that could repeat its key.
             is_history = any(
-                _is_marked(record) and (record.key or b"{")[:1] != b"{" for record in records[:1]
+                _is_marked(record)
+                and (record.key or b"{")[:1] != b"{"
+                and not key_schema(record).has_group_columns
+                for record in records[:1]
             )
             has_keys = (
                 form in (TEXT, BASE64)

@@ -10,8 +10,6 @@ unless the connector's error policy skips it.
 With copytruncate rotation, lines written between the copy and the truncation are lost.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
@@ -26,6 +24,7 @@ from streamlog.client.declarations.cell_types import takes_cell_types
 from streamlog.client.declarations.descriptions import declarations_of, descriptions_of
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.sql_exports import sql_export
 from streamlog.connectors.files.column_spellings import ColumnSpellings
 from streamlog.connectors.files.csv_records import FINISHED_MS, OPEN_ROW_BYTES_MAX, CsvRecords
 from streamlog.connectors.files.earlier_reads import EarlierReads
@@ -39,6 +38,7 @@ from streamlog.connectors.files.file_listing import (
     Listing,
     in_date_order,
     in_rotation_order,
+    next_in_rotation,
     reading_order,
     reason_of,
 )
@@ -56,11 +56,6 @@ from streamlog.connectors.files.file_records import (
 )
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, note
 from streamlog.connectors.files.last_rows import LastRows
-from streamlog.connectors.files.line_times import AcceptedTimes, LineTimes
-from streamlog.connectors.files.multiline_records import MultilineRecords
-from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
-from streamlog.connectors.files.pattern_records import PatternRecords, time_group
-from streamlog.connectors.files.repeated_keys import RepeatedKeys
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.files.row_keys import with_keys
 from streamlog.connectors.files.source_options import FileOptions
@@ -83,15 +78,20 @@ from streamlog.files.bad_rows import BadRow
 from streamlog.files.binary_files import NO_NEWLINE
 from streamlog.files.column_states import ColumnStates
 from streamlog.files.column_types import DATE_ORDERS, types_of
-from streamlog.files.container_logs import may_be_container_log
 from streamlog.files.csv_inference import AmbiguousDates, Column
 from streamlog.files.csv_layout import Layout
 from streamlog.files.csv_reader import had_other_options
-from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, local_zone
 from streamlog.record import Headers, Record
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.clock import SystemClock
 from streamlog.values.descriptions import FILES, TABLE
+lazy from streamlog.connectors.files.line_times import AcceptedTimes, LineTimes
+lazy from streamlog.connectors.files.multiline_records import MultilineRecords
+lazy from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
+lazy from streamlog.connectors.files.pattern_records import PatternRecords, time_group
+lazy from streamlog.connectors.files.repeated_keys import RepeatedKeys
+lazy from streamlog.files.container_logs import may_be_container_log
+lazy from streamlog.files.log_zones import ORDER_HEADER, ZONE_HEADER, local_zone
 
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""
@@ -117,6 +117,8 @@ class FileSource(Source):
         topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines. Nor do lines
             with their own times, because a backfill would expire immediately.
     """
+
+    awaits_first_rows = True
 
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
@@ -175,6 +177,8 @@ class FileSource(Source):
         """The logs that the previous scan did not find."""
         self._idle: set[str] = set()
         """The missing logs that were seen to have stopped growing, so that their deletion loses nothing."""
+        self._carried: dict[str, list[FileReader]] = {}
+        """The readers of this scan that ended in fragments of a container's line, by the file that continues them."""
         self._segments: list[Segment | RowSegment] = []
         """The current batch."""
 
@@ -185,6 +189,9 @@ class FileSource(Source):
 
     def attach(self, destination: Destination) -> None:
         super().attach(destination)
+        if self._options.is_format_implied and self.earlier_reads is not None:
+            format = self.earlier_reads.implied_format(self.listing(), self._options)
+            self._options = self._options._replace(format=format)
         cluster = destination.cluster
         topic = destination.topic
         key = self._options.key
@@ -332,6 +339,7 @@ class FileSource(Source):
         self._links = listing.links
         self._unmatched = listing.unmatched
         self._earlier_files = None
+        self._carried = {}
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         files = sorted([*listing.files, *rotated], key=reading_order)
         unread = [file.path for file in files if self._done.get(file.path) != file]
@@ -641,10 +649,14 @@ class FileSource(Source):
             headers,
             0 if options.excluded or options.complete else OPEN_ROW_BYTES_MAX,
         )
-        reader = FileReader(file, self._logs, number, rules)
+        earlier = () if log.last_mark.position else self._carried.pop(path, ())
+        reader = FileReader(file, self._logs, number, rules, earlier)
         for segment in reader.segments():
             self._note_rows(path, number, segment.records)
             yield segment
+        if reader.remainder.endswith(b"\n") and (following := self._continuation(file)):
+            self._carried[following.path] = [*earlier, reader]
+            return  # the next scan reads what that file's reader has left
         if isinstance(splitter, CsvRecords) and splitter.is_only_header(reader.remainder):
             self._reports.clear_file(path)
             return  # a later scan reads it, when it has rows or is quiet
@@ -667,6 +679,16 @@ class FileSource(Source):
         # The last record may only need more time.
         if not reader.remainder or (is_closed if has_moved else is_finished):
             self._done[path] = file
+
+    def _continuation(self, file: ListedFile) -> ListedFile | None:
+        """Return the next file of a container's log, unless some of it has been read."""
+        if self._options.format or not may_be_container_log(head_of(file)):
+            return None
+        following = next_in_rotation(file, self._files.values(), self._logs.name_of)
+        if following is None or self._done.get(following.path) == following:
+            return None
+        number = self._logs.of_file(following)
+        return None if number is not None and self._logs[number].last_mark.position else following
 
     def _is_live(self, file: ListedFile, log: Log) -> bool:
         """Return whether a file is known to have a writer that may pause in the middle of a line."""
@@ -779,8 +801,11 @@ class FileSource(Source):
         if not records or destination is None or destination.is_transformed:
             return
         declared = destination.declared_rows(destination.topic)
-        if declared and options.format in ("csv", "parquet") and not options.csv.columns:
-            declared.check_header(path, records[0].value, options.key)
+        if options.format in ("csv", "parquet") and not options.csv.columns:
+            if declared:
+                declared.check_header(path, records[0].value, options.key)
+            if is_first and (sql := sql_export(destination.cluster, [destination.topic])):
+                sql.check_header(path, records[0].value, options.key)
         if self._renamed_columns is not None and is_first and not (declared and declared.has_fields):
             self._renamed_columns.check(path, records[0])
 
@@ -840,10 +865,16 @@ class FileSource(Source):
                 records.look(next(reread()))
             return records
         is_of_container = may_be_container_log(head_of(file))
+
+        def is_continued() -> bool:
+            return self._continuation(file) is not None
+
         if options.first_line is not None:
-            return MultilineRecords(options.first_line, file, log, note_on_file, is_of_container)
+            return MultilineRecords(
+                options.first_line, file, log, note_on_file, is_of_container, is_continued
+            )
         if is_of_container:
-            return container_records
+            return partial(container_records, is_continued)
         return rows if CSV_NAME.search(self._links.get(file.path, file.path)) else lines
 
     def _refined_splitter(self, split: Split, file: ListedFile, log: Log) -> Split:

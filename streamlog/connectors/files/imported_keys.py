@@ -4,19 +4,15 @@ A short run searches the topic for each batch. A longer one copies the topic's k
 which also has the keys of the run. So the result is exact, and needs no more memory for a large topic.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import groupby, repeat
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
 
 SEARCHES_MAX: Final = 4
 """The number of batches for which the topic is searched before its keys are copied."""

@@ -24,8 +24,6 @@ Not implemented: compare-and-swap on object stores. A worker that stalls for lon
 between reading the position and writing may duplicate its successor's output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
@@ -36,19 +34,20 @@ from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
-from streamlog.connectors.files.exported_keys import UNDECIDED
 from streamlog.connectors.files.output_formats import Layout
-from streamlog.connectors.files.own_files import OwnFiles
-from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.replaced_rows import has_keys
-from streamlog.connectors.running.sink import BatchLimits, CurrentRows, Sink, Written
-from streamlog.connectors.running.sink_positions import current_positions
+from streamlog.connectors.running.sink import BatchLimits, CurrentRows, GroupUse, Sink, Written
 from streamlog.errors import ConnectorError
 from streamlog.files.arrow_types import ARROW_TYPES
-from streamlog.files.change_headers import table_of
-from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record
+lazy from streamlog.connectors.files.exported_keys import UNDECIDED
+lazy from streamlog.connectors.files.own_files import OwnFiles
+lazy from streamlog.connectors.files.stores import Store
+lazy from streamlog.connectors.running.replaced_rows import has_keys
+lazy from streamlog.connectors.running.schema_headers import WINDOW
+lazy from streamlog.connectors.running.sink_positions import current_positions
+lazy from streamlog.files.change_headers import table_of
+lazy from streamlog.files.source_tables import SourceTable
 
 POSITIONS: Final = "_positions"
 """The directory for positions. Tools that read whole directories skip names that start with `_`."""
@@ -60,9 +59,9 @@ FILES: Final = BatchLimits(records_max=100_000, bytes_max=64 * 1024 * 1024, ms_m
 """The default limits for one file."""
 
 
-Files = dict[str, bytes]
-Columns = dict[str, str]
-Encoded = tuple[Files, Columns]
+type Files = dict[str, bytes]
+type Columns = dict[str, str]
+type Encoded = tuple[Files, Columns]
 """The file content for each directory (`""` for the root), and the updated column types."""
 
 
@@ -168,6 +167,10 @@ class LakeSink(Sink):
         return {
             name.lower(): _KINDS.get(kind, "") for name, kind in self._columns.get(record.topic, {}).items()
         }
+
+    def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
+        # Parquet files get the columns of their windows from any windowed key.
+        return GroupUse([*names, *WINDOW * (has_windows and self.reads == "json")] if self.reads else ())
 
     def is_taken_over(self, topic: str) -> bool:
         return topic in self._layouts and not self._layouts[topic].keys

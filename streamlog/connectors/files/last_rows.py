@@ -3,8 +3,6 @@
 A run waits only once. A file that changes in the meantime does not prolong the wait.
 """
 
-from __future__ import annotations
-
 from math import ceil
 from typing import Final
 

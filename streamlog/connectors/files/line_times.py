@@ -8,14 +8,12 @@ Times are found and parsed as in SQL. What one line leaves open, such as the ord
 the other lines of its own file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import UTC
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +24,7 @@ from streamlog.config import TopicConfig
 from streamlog.connectors.files.file_content import open_listed
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split
+from streamlog.dates import date, datetime
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.generic_logs import SENTENCE
 from streamlog.files.json_logs import log_field
@@ -35,9 +34,7 @@ from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.clock import SystemClock
 from streamlog.values.times import epoch_ms
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 PREVIOUS_FIELD: Final = "line_time"
 ORDERS_FIELD: Final = "line_time_orders"

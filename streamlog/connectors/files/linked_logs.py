@@ -7,8 +7,6 @@ A log is known by its target's path, so that its rotated files are found as if t
 link leads elsewhere, the log counts as a rotated file of the link. Its records always name the link.
 """
 
-from __future__ import annotations
-
 import os
 
 from streamlog.connectors.files.file_identity import Log, Logs

@@ -4,8 +4,6 @@ An imported cell keeps its text, and a record header says how to read it. An exp
 `1.250` from a German file and from a British one would look alike.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from itertools import groupby

@@ -7,8 +7,6 @@
 A file in another layout never matches, so each of its lines is a record.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from itertools import pairwise
@@ -38,7 +36,9 @@ class MultilineRecords:
         log: Log,
         note: Callable[[str], object],
         is_of_container: bool,
+        is_continued: Callable[[], bool],
     ) -> None:
+        self._is_continued = is_continued
         self._is_of_container = is_of_container
         self._starts_record = self._starts_in_container if is_of_container else first_line.search
         self._note = note
@@ -52,7 +52,7 @@ class MultilineRecords:
         lines, size = split_lines(content, takes_line)
         ends = None
         if self._is_of_container:
-            lines, ends = without_fragments(lines, takes_line)
+            lines, ends = without_fragments(lines, takes_line, self._is_continued)
             size = min(size, ends[-1])
         if not lines:
             return [], size

@@ -13,8 +13,6 @@ replace them. Anything else was put there by someone else, and new records are a
 interrupted write cannot be separated from such changes, `OutputChangedError` is raised and nothing is modified.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import zlib

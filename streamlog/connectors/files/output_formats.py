@@ -1,10 +1,9 @@
 """Choose the format and compression of an output from its name, such as `orders.tsv` or `orders.CSV.gz`."""
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 from typing import Final, NamedTuple
+lazy import gzip
 
 import msgspec
 
@@ -34,8 +33,6 @@ class OutputFormat(NamedTuple):
         if not self.compression or not content:
             return content
         if COMPRESSIONS[self.compression] == "gzip":
-            import gzip
-
             return gzip.compress(content, 6, mtime=0)
         return bytes(import_module(MODULES[COMPRESSIONS[self.compression]]).compress(content))
 

@@ -5,8 +5,6 @@
 A list is extended before its file changes, and shortened afterwards, so an interrupted change is still the sink's.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from typing import Final

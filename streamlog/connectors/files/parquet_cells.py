@@ -1,15 +1,13 @@
 """Restore the cells of a Parquet column that becomes text, so that earlier files are spelled like later ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
 import msgspec
 
 from streamlog.connectors.databases.entries import ORIGIN, fields_of
+from streamlog.dates import datetime
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 from streamlog.values.inference import kind_of, promoted

@@ -6,20 +6,21 @@ A column from a CSV file or a schema can also get a smaller scale for larger num
 Types are identified by the strings that are stored with a sink's positions.
 """
 
-from __future__ import annotations
-
-from base64 import b64encode
-from datetime import date, datetime, time
+from datetime import UTC, time, timedelta
 from decimal import Decimal
 from functools import reduce
 from typing import Any, Final
+lazy from base64 import b64encode
 
-from streamlog.connectors.databases.column_values import json_text
+import msgspec
+
+from streamlog.dates import date, datetime
 from streamlog.files.arrow_types import ARROW_TYPES, DECIMAL128_DIGITS, decimal_type, named_type
 from streamlog.files.column_types import SCHEMA_TYPES, ColumnTypes
 from streamlog.values.inference import INTEGERS, MIXED, common_kind, kind_of, kinds_of, promoted
 from streamlog.values.numbers import digits_of, is_exact
 from streamlog.values.shapes import TypeShape, widened
+lazy from streamlog.connectors.databases.column_values import json_text
 
 BOOLEAN, INT64, DOUBLE, STRING, BINARY = "bool", "int64", "double", "string", "binary"
 TIMESTAMP, TIMESTAMPTZ = ARROW_TYPES["timestamp"], ARROW_TYPES["timestamptz"]
@@ -83,7 +84,20 @@ def declared_type(shapes: list[TypeShape]) -> str | None:
 def header_type(types: ColumnTypes, name: str) -> str:
     """Return the type for a column of native JSON values. A decimal keeps its declared scale."""
     precision, scale = types.digits.get(name, (PRECISION, SCALE_MIN))
-    return ARROW_TYPES.get(types.types[name], f"{DECIMAL}{scale if precision <= PRECISION else SCALE_MIN}")
+    return ARROW_TYPES.get(
+        types.specs[name].partition(":")[0], f"{DECIMAL}{scale if precision <= PRECISION else SCALE_MIN}"
+    )
+
+
+def in_one_zone(values: list[Any], known: str | None) -> list[Any]:
+    """Make all timestamps naive or all aware, like their column or else the first of them. Naive ones are in UTC."""
+    if (first := next((value for value in values if type(value) is datetime), None)) is None:
+        return values
+    zone = UTC if known == TIMESTAMPTZ or (known != TIMESTAMP and first.tzinfo) else None
+    return [
+        value.replace(tzinfo=zone) if type(value) is datetime and value.tzinfo is not zone else value
+        for value in values
+    ]
 
 
 def rescaled_type(known: str, needed: str | None) -> str | None:
@@ -149,6 +163,8 @@ def _converted(values: list[Any], others: set[str], kind: str) -> list[Any]:
 def _string(value: Any) -> str:
     if isinstance(value, bytes):
         return b64encode(value).decode()
+    if isinstance(value, timedelta):
+        return str(msgspec.to_builtins(value))
     return str(value) if isinstance(value, (date, time)) else json_text(value)
 
 

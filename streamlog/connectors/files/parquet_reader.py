@@ -4,8 +4,6 @@ The whole file identifies its log, so the log's position is the end of the file 
 parser state counts the rows that have been read. A file that is written again is therefore a new log.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple

@@ -10,36 +10,25 @@ JSON strings. Once a value has its own, different field named `key`, record keys
 Sources: Apache Parquet and pyarrow; Hive's `field=value` directories and its name for missing values.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime
+from datetime import UTC
 from functools import partial
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
-from urllib.parse import quote
+lazy from urllib.parse import quote
 
 import msgspec
+lazy import pyarrow
 
 from streamlog.config.durations import Duration, in_unit_of
-from streamlog.connectors.databases.column_values import json_text, warn_of_text
-from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
-from streamlog.connectors.databases.text_columns import (
-    decided_value,
-    late_types,
-    may_become_text,
-    warn_of_late_type,
-)
 from streamlog.connectors.files import parquet_columns
-from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form
 from streamlog.connectors.files.file_names import CSV_NAME
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.output_formats import Layout
-from streamlog.connectors.files.parquet_cells import ParquetCells
 from streamlog.connectors.files.parquet_columns import (
     BOOLEAN,
     DECIMAL,
@@ -55,26 +44,17 @@ from streamlog.connectors.files.parquet_columns import (
     declared_type,
     exact_type,
     header_type,
+    in_one_zone,
     inferred_type,
     rescaled_type,
 )
-from streamlog.connectors.files.stores import store_at
-from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.row_descriptions import file_of, schema_of_table
-from streamlog.connectors.running.schema_headers import (
-    VALUE_SCHEMA,
-    ValueSchema,
-    key_schema,
-    plain_key,
-    value_schema,
-)
 from streamlog.connectors.running.sink import BatchLimits
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
-from streamlog.files.arrow_columns import integer_array, text_arrays, typed_array
 from streamlog.files.arrow_types import ARROW_TYPES, origin_types
-from streamlog.files.change_headers import is_change
 from streamlog.files.column_states import state_in
 from streamlog.files.column_types import (
     HEADER,
@@ -84,10 +64,35 @@ from streamlog.files.column_types import (
     encoded_header,
     types_of,
 )
-from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.files.json_paths import fields_of as raw_fields
-from streamlog.files.source_tables import SourceTable
-from streamlog.files.typed_columns import (
+from streamlog.record import NO_TIMESTAMP, Record
+from streamlog.values.inference import kinds_of
+from streamlog.values.numbers import ENCODER, parse_fraction
+from streamlog.values.shapes import from_json
+lazy from streamlog.connectors.databases.column_values import json_text, warn_of_text
+lazy from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
+lazy from streamlog.connectors.databases.text_columns import (
+    decided_value,
+    late_types,
+    may_become_text,
+    warn_of_late_type,
+)
+lazy from streamlog.connectors.files.exported_keys import BASE64, TEXT, UNDECIDED, key_cell, key_form
+lazy from streamlog.connectors.files.parquet_cells import ParquetCells
+lazy from streamlog.connectors.files.stores import store_at
+lazy from streamlog.connectors.running.extras import library
+lazy from streamlog.connectors.running.schema_headers import (
+    VALUE_SCHEMA,
+    ValueSchema,
+    key_schema,
+    plain_key,
+    value_schema,
+)
+lazy from streamlog.files.arrow_columns import integer_array, text_arrays, typed_array
+lazy from streamlog.files.change_headers import is_change
+lazy from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
+lazy from streamlog.files.source_tables import SourceTable
+lazy from streamlog.files.typed_columns import (
     BatchTypes,
     Cells,
     Row,
@@ -96,11 +101,8 @@ from streamlog.files.typed_columns import (
     read_cells,
     typed_column,
 )
-from streamlog.record import NO_TIMESTAMP, Record
-from streamlog.values.inference import kinds_of
-from streamlog.values.keys import NULL_KEY
-from streamlog.values.numbers import ENCODER, parse_fraction
-from streamlog.values.shapes import from_json
+lazy from streamlog.values.durations import parse_duration
+lazy from streamlog.values.keys import NULL_KEY
 
 DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"
@@ -168,8 +170,6 @@ class ParquetFormat:
 
     def __init__(self, partition_by: list[str], by_day: bool) -> None:
         library("pyarrow.parquet", "Parquet needs pyarrow", "arrow", "place")
-        import pyarrow
-
         self._arrow: Any = pyarrow
         self._partition_by = partition_by
         self._by_day = by_day
@@ -602,6 +602,9 @@ def _typed_values(
     applied = []
 
     def convert(header: ColumnTypes, own: list[Any]) -> list[Any]:
+        if header.text_types.get(name) == "duration":
+            applied.append(header)
+            return [cell if (span := parse_duration(cell)) is None else span for cell in own]
         keeps_numbers = (
             header.is_native and known in (INT64, DOUBLE) and header.types.get(name) in ("decimal", "boolean")
         )
@@ -609,6 +612,8 @@ def _typed_values(
             return own
         applied.append(header)
         values = typed_column(name, header, own)
+        if header.is_native and header.types.get(name) == "timestamp":
+            return in_one_zone(values, known)
         if keeps_numbers:
             return [value if type(cell) is str else cell for cell, value in zip(own, values, strict=True)]
         return values

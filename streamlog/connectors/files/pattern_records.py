@@ -7,17 +7,16 @@ As for CSV, the values are strings and their inferred types are in a record head
 rewritten in ISO format and in UTC if it is a timestamp. A line that does not match is copied unchanged.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
-from datetime import UTC, date, datetime
+from datetime import UTC
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.connectors.files.file_records import Split
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import HEADER
 from streamlog.files.container_logs import unwrapped

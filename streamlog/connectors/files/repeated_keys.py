@@ -10,8 +10,6 @@
 table, because its queries have counted every row.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from functools import cached_property
@@ -27,7 +25,7 @@ from streamlog.files.dated_names import DatedName
 from streamlog.record import Record
 from streamlog.values.descriptions import EVENTS, REPEATED, TABLE, UNIQUE, Description
 
-AllRecords = Callable[[], Iterable[Record]]
+type AllRecords = Callable[[], Iterable[Record]]
 """A function that reads a whole file again."""
 
 

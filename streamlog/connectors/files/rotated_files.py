@@ -14,8 +14,6 @@ The same applies around the target of a symbolic link; see `linked_logs.py`.
 `file_identity.py` then treats these files like any others.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A key has the plain form of `values.keys`, after the column's type is applied: `
 in another are the same key. Several columns form a JSON object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
@@ -14,10 +12,10 @@ from msgspec.structs import replace
 
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import types_of
-from streamlog.files.json_numbers import LOSSLESS
 from streamlog.record import Record
-from streamlog.values.keys import written_key
 from streamlog.values.numbers import trimmed
+lazy from streamlog.files.json_numbers import LOSSLESS
+lazy from streamlog.values.keys import written_key
 
 
 def with_keys(records: list[Record], columns: Sequence[str], is_first: bool = True) -> list[Record]:

@@ -1,15 +1,15 @@
 """The validated options of a file source, and what they imply about each of its files."""
 
-from __future__ import annotations
-
 import re
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.connectors.files.file_names import has_data_extension, is_log_path
 from streamlog.connectors.running.excluded_columns import ExcludedColumns
 from streamlog.files import extends_ascii
 from streamlog.files.csv_options import CsvOptions
 from streamlog.record import Headers
+
+NO_FORMAT: Final = "no format"
 
 
 class FileOptions(NamedTuple):
@@ -28,6 +28,8 @@ class FileOptions(NamedTuple):
     append: bool
     line_time: bool
     record_headers: Headers
+    is_format_implied: bool
+    """Whether `format` is JSON or none only because of the files, so that the choice of an earlier run prevails."""
 
     def holds_table(self, path: str) -> bool:
         """Return whether a file is probably an export. JSON Lines without a key may also be a log."""
@@ -57,4 +59,4 @@ class FileOptions(NamedTuple):
     def parsing(self) -> str:
         """A description of the options that decide what a record is."""
         given = {"format": self.format, "items": self.items, "key": ",".join(self.key)}
-        return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"
+        return " ".join(f"{name}={value}" for name, value in given.items() if value) or NO_FORMAT

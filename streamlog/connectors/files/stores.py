@@ -11,8 +11,6 @@ AWS configuration.
 Source: pyarrow's S3FileSystem, whose `from_uri` defines the URL syntax.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

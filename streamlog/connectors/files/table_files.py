@@ -6,8 +6,6 @@ The rows are compared with the topic. So an export may have a new name each time
 by the next one. Nothing is written unless every file was read to its end, and did not change meanwhile.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterator, Mapping

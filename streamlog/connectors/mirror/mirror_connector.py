@@ -8,27 +8,24 @@ either can resume where the other stopped. Records are copied unchanged, so tran
 are not supported. `mirror_run` is imported on first use, because it loads streams and SQL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-from streamlog.backends.connecting import check_location
 from streamlog.backends.remote import KAFKA
 from streamlog.client.handles import OMITTED, selection
 from streamlog.client.services.internals import AsyncCluster, blocking_of
-from streamlog.connectors.mirror.mirror_positions import Positions
-from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.options import Options
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.backends.connecting import check_location
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.mirror.mirror_positions import Positions
+lazy from streamlog.connectors.mirror.mirror_run import Mirror, open_source
+lazy from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
 
 STEP_SECONDS = 0.25
 OPTIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
@@ -69,7 +66,7 @@ def mirror(
 class MirrorSource(msgspec.Struct, frozen=True):
     """The cluster, topics and consumer groups to mirror."""
 
-    source: Cluster | str
+    source: "Cluster | str"
     topics: Any
     groups: Any
     options: dict[str, Any]
@@ -77,8 +74,6 @@ class MirrorSource(msgspec.Struct, frozen=True):
 
     def connector(self, cluster: Cluster, name: str, options: Options, to: str | None) -> MirrorConnector:
         """Create the connector that mirrors into `cluster`. Raise `ConfigError` for unsupported options."""
-        from streamlog.connectors.mirror.mirror_run import Mirror
-
         if to is not None and self.topics is not None:
             raise ConfigError(
                 f"connector {name!r}: to={to!r} cannot be used with a mirror that specifies topics; pass only one "
@@ -104,8 +99,6 @@ class MirrorSource(msgspec.Struct, frozen=True):
 
     def opened(self, stack: ExitStack) -> Cluster:
         """Return the source cluster. If it was given as a string, open it and register it with `stack`."""
-        from streamlog.connectors.mirror.mirror_run import open_source
-
         return stack.enter_context(open_source(self.source)) if isinstance(self.source, str) else self.source
 
 
@@ -143,8 +136,6 @@ class MirrorConnector(Connector):
         If asked to finish while following the source, return `False`. The next call then copies up to the
         current end offsets and returns `True`.
         """
-        from streamlog.connectors.mirror.mirror_run import Mirror
-
         subject, follow = self.subject, not self.is_ending
         with Mirror(
             source, self.cluster, subject.topics, groups=subject.groups, follow=follow, **subject.options

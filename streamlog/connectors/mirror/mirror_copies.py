@@ -10,22 +10,18 @@ stored IDs and offsets, so programs on the target need not know of the move, and
 Points of earlier releases have no runs. Their records are counted, which never gives too high an offset.
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from itertools import islice, pairwise, takewhile
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.client.scheduling.index import find_topic
 from streamlog.connectors.mirror.mirror_positions import Place, Point, Positions
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 class _Run(NamedTuple):

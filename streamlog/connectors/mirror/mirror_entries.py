@@ -5,10 +5,8 @@ in the positions topic, from the same transaction, records what was written. So 
 what programs have done on the target since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from streamlog.client.scheduling.index import find_topic
@@ -16,9 +14,7 @@ from streamlog.client.services.derived_topics import COMPACTED, MESSAGE_BYTES, D
 from streamlog.connectors.mirror.mirror_copies import Copies, latest_records
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.producing.producer import Producer
 
 ENTRIES_MAX: Final = 5_000
 """The number of entries in one transaction."""

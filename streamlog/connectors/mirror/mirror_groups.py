@@ -2,29 +2,26 @@
 
 A group that is ahead of the mirror is positioned at the end of the copy. Target offsets only move forward. They
 are left alone while the group has members in the target, because consumers that have migrated take precedence.
-The metadata of applications and sinks is translated too. That of other groups is not copied.
+The metadata of applications and sinks is translated too. That of other groups is copied as it is.
 
 Based on MirrorMaker 2's checkpoints and offset sync (KIP-382, KIP-545), which can repeat up to a whole sync
 interval.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from zlib import crc32
+lazy from collections.abc import Collection, Iterator, Mapping
 
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata, copy_offsets
+from streamlog.connectors.mirror.mirror_applications import program_groups
 from streamlog.connectors.mirror.mirror_state import stored_states
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.sink_readings import copy_readings
 from streamlog.errors import CommitFailedError, NonEmptyGroupError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.moving import COPIED
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-    from streamlog.connectors.mirror.mirror_copies import Copies
-    from streamlog.connectors.mirror.mirror_positions import Place
+from streamlog.streams.deployment.moving import COPIED, has_progress
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.connectors.mirror.mirror_positions import Place
 
 
 class GroupOffsets:
@@ -33,6 +30,7 @@ class GroupOffsets:
     def __init__(self, copies: Copies, selection: Wanted) -> None:
         self._source, self._target, self._copies = copies.source, copies.target, copies
         self._selection = selection
+        self._programs: Collection[str] = ()
         self._synchronized: dict[str, dict[Place, OffsetAndMetadata]] = {}
         """Each group's source offsets at the time it was last synchronized completely."""
 
@@ -40,9 +38,12 @@ class GroupOffsets:
         """Return the selected groups of the source."""
         return select_names("groups", self._selection, self._source.groups, required=False)
 
-    def copy(self, places: Mapping[TopicPartition, Place]) -> dict[str, dict[TopicPartition, int]]:
+    def copy(
+        self, producer: Producer, places: Mapping[TopicPartition, Place]
+    ) -> dict[str, dict[TopicPartition, int]]:
         """Commit changed source offsets in the target. Return the offsets that moved, by group."""
         moved: dict[str, dict[TopicPartition, int]] = {}
+        self._programs = program_groups(self._source)
         for name in self.names():
             committed = self._committed(name, places)
             if not committed or committed == self._synchronized.get(name):
@@ -51,10 +52,11 @@ class GroupOffsets:
             if group.members():
                 continue
             present = committed_with_metadata(group, None)
+            translated = {place: self._translated(name, place, commit) for place, commit in committed.items()}
             ahead = {
-                place.tp: translated
-                for place, commit in committed.items()
-                if _is_newer(translated := self._translated(name, place, commit), present.get(place.tp))
+                place.tp: commit
+                for place, commit in translated.items()
+                if _is_newer(commit, present.get(place.tp), self._copied_checksum(name, place))
             }
             if name.startswith(SINK_PREFIX):
                 topics = {tp.topic: place.tp.topic for tp, place in places.items() if place in committed}
@@ -64,6 +66,12 @@ class GroupOffsets:
                     moved[name] = self._commit(name, ahead)
             except NonEmptyGroupError, CommitFailedError:
                 continue  # a member has just joined
+            if checksums := {
+                (place, b""): _checksum(commit)
+                for place, commit in translated.items()
+                if place.tp in ahead and self._has_users_metadata(name, commit)
+            }:
+                self._copies.positions.store_checksums(producer, f"group {name}", checksums)
             if all(self._copies.has_reached(place, commit.offset) for place, commit in committed.items()):
                 self._synchronized[name] = committed
         return moved
@@ -89,7 +97,17 @@ class GroupOffsets:
         commits = committed_with_metadata(self._source.consumer_group(name), None)
         return {places[tp]: commit for tp, commit in commits.items() if tp in places}
 
+    def _has_users_metadata(self, name: str, commit: OffsetAndMetadata) -> bool:
+        """Return whether a commit has metadata, and that is not from a sink, an application or a query."""
+        is_program = name.startswith(SINK_PREFIX) or name in self._programs or has_progress(commit.metadata)
+        return bool(commit.metadata) and not (is_program or commit.metadata.startswith("streamlog."))
+
+    def _copied_checksum(self, name: str, place: Place) -> int | None:
+        return self._copies.positions.checksums[f"group {name}"].get((place, b""))
+
     def _translated(self, name: str, place: Place, commit: OffsetAndMetadata) -> OffsetAndMetadata:
+        if self._has_users_metadata(name, commit):
+            return OffsetAndMetadata(self.translate(place, commit.offset), commit.metadata)
         translations = (
             state.commit_metadata(name, place.topic_id, place.partition, commit)
             for state in stored_states(self._copies)
@@ -108,9 +126,18 @@ class GroupOffsets:
         return offsets
 
 
-def _is_newer(commit: OffsetAndMetadata, present: OffsetAndMetadata | None) -> bool:
-    """Return whether a commit is ahead of the target's, or updates the metadata of an earlier mirror."""
+def _checksum(commit: OffsetAndMetadata) -> int:
+    return crc32(commit.metadata.encode())
+
+
+def _is_newer(commit: OffsetAndMetadata, present: OffsetAndMetadata | None, copied: int | None) -> bool:
+    """Return whether a commit is ahead of the target's, or updates the metadata of an earlier mirror.
+
+    `copied` is the checksum of the user's own metadata that a mirror has committed last.
+    """
     if present is None or commit.offset != present.offset:
         return present is None or commit.offset > present.offset
+    if copied is not None:
+        return _checksum(present) == copied and present.metadata != commit.metadata
     is_copied = not present.metadata or present.metadata.startswith(RESET) or f";{COPIED}" in present.metadata
     return is_copied and not present.metadata.startswith(commit.metadata) and commit.metadata != RESET

@@ -7,16 +7,11 @@ An affected partition is copied up to its first such record. All other partition
 Such records occur if the source topic is not compacted, or was not compacted when they were written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.errors import DeliveryError, InvalidRecordError, StreamlogError, TransactionAbortableError
 from streamlog.runtime import ERROR, Logger
-
-if TYPE_CHECKING:
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.record import Record, TopicPartition
 
 
 class BlockedPartitions:

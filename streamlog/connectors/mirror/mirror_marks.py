@@ -15,10 +15,8 @@ Not implemented: leader epochs (KIP-320), which librdkafka does not request. If 
 been removed, the log is assumed not to have diverged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -27,11 +25,9 @@ from streamlog.backends.local.consumer import LocalBackend
 from streamlog.client.consuming.consumer import engine_of, keep_resent_copies
 from streamlog.errors import CorruptRecordError, LogTruncationError, OffsetOutOfRangeError
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.mirror.mirror_positions import Point
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.connectors.mirror.mirror_positions import Point
 
 MARKS_MAX: Final = 4
 """Several marks are kept because a record may be compacted away or replaced by a transaction marker."""

@@ -18,12 +18,10 @@ Invariants:
 Points resemble the offset syncs of MirrorMaker 2 (KIP-382), which stores its positions separately.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -33,11 +31,9 @@ from streamlog.client.services.moving import MIRROR_PREFIX
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.producer import Producer
 
 PREFIX: Final = MIRROR_PREFIX
 RANGE_OFFSETS: Final = 10_000

@@ -4,15 +4,13 @@ Invariant: a job is marked as finished in the target only if it has finished on 
 just a start offset, so a queue does not move there while it has finished jobs after an unfinished one.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import takewhile
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 from zlib import crc32
 
 import msgspec
@@ -29,12 +27,10 @@ from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors.wording import plural
 from streamlog.runtime import ERROR, Logger
-
-if TYPE_CHECKING:
-    from streamlog.backends.kafka.share_groups import KafkaShareGroups
-    from streamlog.client.producing.producer import Producer
-    from streamlog.connectors.mirror.mirror_copies import Copies
-    from streamlog.record import TopicPartition
+lazy from streamlog.backends.kafka.share_groups import KafkaShareGroups
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.record import TopicPartition
 
 LONGEST_LOCK: Final = "group.share.max.record.lock.duration.ms"
 _HAS_WORKERS: Final = "it has workers on the target"

@@ -1,10 +1,7 @@
 """Find what has happened since an earlier mirror, such as a rehearsal, that copying new records does not repair."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.internals import runtime_of
@@ -13,15 +10,13 @@ from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Positions
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.positions import TOPIC as POSITIONS
-from streamlog.connectors.running.resending import marks_topic
+from streamlog.connectors.running.resend_progress import marks_topic
 from streamlog.errors import AuthorizationError, CorruptRecordError, IllegalStateError
 from streamlog.record import Record
 from streamlog.streams.deployment.moving import STORES, applications
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.mirror.mirror_copies import Copies
-    from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.connectors.mirror.mirror_topics import MirroredTopic
 
 
 def require_unused(

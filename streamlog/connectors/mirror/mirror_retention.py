@@ -4,21 +4,17 @@ Unlike an option of the topic, an inherited value was not chosen for this topic.
 was set on the copy, and it never makes a copy keep less than the target was set up to keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.internals import backend_of, is_remote
 from streamlog.client.services.topic_options import RETENTION_OPTIONS, inherited_retention
 from streamlog.config import TopicConfig
 from streamlog.config.cluster_config import KAFKA_RETENTION_MS
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.topics.topic import Topic
-    from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.topics.topic import Topic
+lazy from streamlog.connectors.mirror.mirror_topics import MirroredTopic
 
 RETENTION: Final = "retention.ms"
 

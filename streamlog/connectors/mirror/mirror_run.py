@@ -15,12 +15,11 @@ cached before that is used.
 Based on KIP-98 (fencing), KIP-382 (MirrorMaker 2) and KIP-618 (positions in the records' transaction).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, Self
+lazy from os.path import exists
 
 import msgspec
 
@@ -40,6 +39,7 @@ from streamlog.client.services.internals import (
 )
 from streamlog.client.services.internals import backend_of as cluster_backend_of
 from streamlog.client.services.schema_presence import TOPIC as SCHEMAS
+from streamlog.connectors.mirror.mirror_applications import Applications
 from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
@@ -76,15 +76,10 @@ from streamlog.files.change_headers import is_change
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.moving import applications
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.producer import Producer
 
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.producer import Producer
-
-ResultT = TypeVar("ResultT")
 RECORDS_MAX: Final = 10_000
 BYTES_MAX: Final = 16 * 1024 * 1024
 """The size at which a transaction is committed. The last fetch may exceed it."""
@@ -164,6 +159,7 @@ class Mirror:
         self._positions = Positions(target, source_id)
         self._copies = Copies(source, target, self._positions)
         self._offsets = GroupOffsets(self._copies, groups)
+        self._applications = Applications(source, target)
         self._queues = Queues(self._copies, groups)
         self._schemas = Schemas(self._copies, schemas)
         self._planner = TopicPlanner(self._copies, replication_factor)
@@ -292,6 +288,7 @@ class Mirror:
             Logger("streamlog.connectors").log(WARNING, "the mirror may be unable to copy %s", problem)
         self._positions.ensure_topic()
         self.topics |= self._ensure_topics(self.topics.values())
+        self._applications.observe(self._offsets.names(), self._places)  # before the consumer fixes its ends
         self._restart_clients()
         self._sync_options()
         self._sync_descriptions()
@@ -447,7 +444,7 @@ class Mirror:
         self.records += count
         return count
 
-    def _attempt(self, action: Callable[[], ResultT]) -> ResultT | None:
+    def _attempt[ResultT](self, action: Callable[[], ResultT]) -> ResultT | None:
         """Return the result of `action`, or `None` after a retriable error. The next step then restarts."""
         try:
             result = action()
@@ -491,6 +488,7 @@ class Mirror:
         # A sink on the target needs the default of an added column before the first record that has the column.
         if any(is_change(batch[-1].headers) for batch in by_partition.values()):
             self._sync_descriptions()
+        self._applications.before_writing({tp.topic for tp in by_partition})
         try:
             self._write(consumer, producer, by_partition)
         except StreamlogError as error:
@@ -546,12 +544,19 @@ class Mirror:
         if self._producer is None:
             self._restart_clients()
         assert self._producer is not None
-        moved = self._offsets.copy(self._places)
+        moved = self._offsets.copy(self._producer, self._places)
         self._schemas.copy(self._producer, self._first_places)
         self._queues.copy(self._producer, self._places, is_final)
         # Applications refuse to run until this step, so they never see their state without their offsets.
         copy_state(self._copies, self._producer, self._first_places)
+        self._applications.settle(self._offsets.names(), self._places, self._has_reached)
         return moved
+
+    def _has_reached(self, ends: Mapping[TopicPartition, int]) -> bool:
+        """Return whether all records before some offsets of the source were copied."""
+        assert self._consumer is not None
+        assigned = ends.keys() & self._places.keys()
+        return self.at_end or all(self._consumer.position(tp) >= ends[tp] for tp in assigned)
 
     def refresh(self) -> dict[str, dict[TopicPartition, int]]:
         """Apply topic changes and copy committed offsets if a check is due. Called while following."""
@@ -616,7 +621,9 @@ class Mirror:
         for (tp, _), count in self._gaps.items():
             if tp.topic not in purged:  # an application deletes only what it no longer needs
                 deleted[tp] += count
-        moved, left = summarize(self._source, self._target, self.topics, self._offsets.names())
+        moved, left = summarize(
+            self._source, self._target, self.topics, self._offsets.names(), self._applications.running
+        )
         moved += [f"queue {name!r}" for name in sorted(self._queues.moved)]
         left += [f"queue {name!r}: {reason}" for name, reason in self._queues.refused.items()]
         left += [*self._queues.notes, *self._offsets.notes(self._places)]
@@ -748,8 +755,6 @@ def open_target(url: str, *, dry_run: bool = False, **options: Any) -> Cluster:
 
     With `dry_run`, a directory is neither created nor locked.
     """
-    from os.path import exists
-
     if url.startswith(KAFKA) or not dry_run:
         return connect(url, **options)
     check_location(url)

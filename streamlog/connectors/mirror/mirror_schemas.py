@@ -4,12 +4,10 @@ A topic's schemas are the subjects named after it, those whose IDs its records c
 Nothing is written to a registry that another server manages, or that uses an ID or a version for another schema.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.schema_presence import TOPIC, has_remote_registry
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
@@ -19,13 +17,11 @@ from streamlog.errors.wording import plural
 from streamlog.schemas import frames
 from streamlog.schemas.log import OTHER_REGISTRY, SchemaLog
 from streamlog.schemas.state import State, level_set, stored
-
-if TYPE_CHECKING:
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.schema_registry import RegisteredSchema, SchemaRegistry
-    from streamlog.connectors.mirror.mirror_copies import Copies
-    from streamlog.connectors.mirror.mirror_positions import Place
-    from streamlog.record import Record
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.schema_registry import RegisteredSchema, SchemaRegistry
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.connectors.mirror.mirror_positions import Place
+lazy from streamlog.record import Record
 
 SAMPLE_RECORDS: Final = 10_000
 """The number of records of each partition in which a dry run looks for schema IDs."""

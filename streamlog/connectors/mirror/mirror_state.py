@@ -1,21 +1,15 @@
 """Write the state that streams, SQL and connectors have translated. See `client.services.moving`."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+lazy from collections.abc import Mapping
 
 from streamlog.connectors.mirror.mirror_entries import Entry, write_entries
 from streamlog.connectors.running.moving import ConnectorState
 from streamlog.sql.moving import SqlState
 from streamlog.streams.deployment.moving import StreamsState
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.services.moving import StoredState
-    from streamlog.connectors.mirror.mirror_copies import Copies
-    from streamlog.connectors.mirror.mirror_positions import Place
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.services.moving import StoredState
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.connectors.mirror.mirror_positions import Place
 
 
 def stored_states(copies: Copies) -> list[StoredState]:

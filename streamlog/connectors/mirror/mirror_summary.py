@@ -1,12 +1,10 @@
 """Describe the programs that a mirror moves, and what stays behind. Nothing is changed."""
 
-from __future__ import annotations
-
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 from streamlog.client.declarations.descriptions import declarations_of
@@ -19,18 +17,23 @@ from streamlog.connectors.mirror.mirror_topics import LOCAL_OPTIONS
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.moving import STORES, applications
 from streamlog.values.descriptions import TABLE
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.mirror.mirror_topics import MirroredTopic
 
 HOLD_OPTIONS: Final = {"tombstones": "delete.retention.ms", "versions": "min.compaction.lag.ms"}
 
 
 def summarize(
-    source: Cluster, target: Cluster, topics: Mapping[str, MirroredTopic], groups: list[str]
+    source: Cluster,
+    target: Cluster,
+    topics: Mapping[str, MirroredTopic],
+    groups: list[str],
+    running: Collection[str],
 ) -> tuple[list[str], list[str]]:
-    """Return descriptions of the programs that can resume on the target, and of what is not copied."""
+    """Return descriptions of the programs that can resume on the target, and of what is not copied.
+
+    `running` has the groups of the applications and queries that have advanced during the copy.
+    """
     existing = set(source.topics)
     source_groups = source.groups
     state = applications(existing)
@@ -52,6 +55,11 @@ def summarize(
             missing.append(f"the group {part.group}")
         if missing:
             left.append(f"{part.kind} {part.name!r}, which also needs {', '.join(missing)}")
+        elif part.group in running:
+            left.append(
+                f"{part.kind} {part.name!r}, which was running during the copy; it does not start on the target until "
+                "you stop it and mirror again, or reset it there"
+            )
         else:
             moved.append(f"{part.kind} {part.name!r}")
     owners = {*state, *(part.group for part in described if part.kind in ("application", "query"))}

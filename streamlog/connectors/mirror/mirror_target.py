@@ -3,11 +3,10 @@
 The dry run and the real run use the same plan, so the first predicts the second.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
+lazy from collections.abc import Mapping
 
 from msgspec.structs import replace
 
@@ -32,12 +31,8 @@ from streamlog.connectors.mirror.mirror_topics import (
 )
 from streamlog.connectors.running.positions import TOPIC as POSITIONS
 from streamlog.errors.wording import invalid_argument
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.backends.kafka.connection import Connection
-    from streamlog.connectors.mirror.mirror_copies import Copies
+lazy from streamlog.backends.kafka.connection import Connection
+lazy from streamlog.connectors.mirror.mirror_copies import Copies
 
 WITHOUT_INPUTS: Final = (CATALOGUE, POSITIONS, SCHEMAS)
 _REJECTIONS: Final = (

@@ -8,11 +8,10 @@ overwrites all other options whether or not they have changed, so its copies can
 than their source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from re import Pattern
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from fnmatch import fnmatchcase
 
 import msgspec
 
@@ -24,10 +23,8 @@ from streamlog.config.cluster_config import own_options
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
 from streamlog.errors import ConfigError, InvalidPartitionsError, UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.topics.topic import Topic
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.topics.topic import Topic
 
 type Wanted = TopicList | Pattern[str] | None
 """Names with optional wildcards (`*`, `?`, `[...]`), a compiled regular expression, or `None` for all."""
@@ -93,8 +90,6 @@ def select_names(
 
     If `required` is true, raise `ConfigError` for a name or wildcard that matches nothing.
     """
-    from fnmatch import fnmatchcase
-
     if selection is None:
         return list(existing)
     if isinstance(selection, Pattern):

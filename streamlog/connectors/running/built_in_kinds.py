@@ -1,7 +1,5 @@
 """The kinds of built-in connectors, as the descriptions in `flow_registry` name them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BUILT_IN: Final = {

@@ -1,15 +1,10 @@
 """Read a partition without a group."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import TYPE_CHECKING
 
 from streamlog.client.consuming.consumer import keep_resent_copies
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record, TopicPartition
 
 
 def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Generator[Record]:

@@ -13,28 +13,24 @@ The states follow Kafka Connect's WorkerTask and the backoff follows KIP-298. ST
 are specific to streamlog.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.groups.thread_errors import explain_thread_error
 from streamlog.client.services.internals import backend_of, runs_of, runtime_of
 from streamlog.connectors.running.refusals import Refusals
 from streamlog.errors import ConnectorError, IllegalStateError, InvalidProducerEpochError, ProducerFencedError
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import ERROR, INFO, WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.running.options import Options
-    from streamlog.connectors.running.standby import Standby
-    from streamlog.runtime import Task as ThreadTask
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.thread_errors import explain_thread_error
+lazy from streamlog.connectors.running.options import Options
+lazy from streamlog.connectors.running.standby import Standby
+lazy from streamlog.runtime import Task as ThreadTask
 
 RUNNING = "RUNNING"
 PAUSED = "PAUSED"
@@ -157,6 +153,10 @@ class Connector(ActiveRun):
             self._log.log(
                 WARNING, "connector %s did not stop in time: its source or sink has not returned", self.name
             )
+
+    def ask_to_end(self) -> None:
+        """Let the connector finish once it has copied all available data."""
+        self.is_ending = True
 
     def ask_to_stop(self) -> None:
         self.is_stopping = True

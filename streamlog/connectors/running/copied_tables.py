@@ -1,9 +1,6 @@
 """Give a sink what the records of a copied database table cannot show; see `files.source_tables`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -11,10 +8,8 @@ from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.files.change_headers import is_change
 from streamlog.files.source_tables import AddedColumns, SourceTable, example_row
 from streamlog.record import Record
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.running.sink import Sink
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.running.sink import Sink
 
 
 class CopiedTables:

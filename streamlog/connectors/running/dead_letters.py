@@ -8,18 +8,13 @@ Streams applications write the same headers with the prefix `__streams.errors.`.
 Modeled on Kafka Connect's DeadLetterQueueReporter (KIP-298).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.services.internals import AsyncCluster, blocking_of
 from streamlog.client.services.letters import DeadLetters, make_topic
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
 
 
 def dead_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Callable[[Record, Exception], None]:

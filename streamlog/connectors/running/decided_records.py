@@ -1,21 +1,16 @@
 """Give a sink the types that later files have decided for CSV rows, so that its columns do not depend on its batches."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.files.column_types import HEADER, encoded_header, types_of
 from streamlog.files.typed_columns import examples
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Headers, Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Headers, Record
 
 
 def with_decided_types(cluster: Cluster, records: list[Record]) -> list[Record]:

@@ -1,7 +1,5 @@
 """Convert the rows of a built-in source, so that the classes of a declared topic can read them. Reject any other row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from contextlib import suppress
 

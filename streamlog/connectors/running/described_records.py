@@ -5,8 +5,6 @@ has what these do not show. The conversion follows the user's transform, which g
 not decode a key or value that the transform has replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal

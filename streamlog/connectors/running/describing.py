@@ -1,7 +1,5 @@
 """Describe a connector for `cluster.flow()`, without its paths, addresses or credentials."""
 
-from __future__ import annotations
-
 from streamlog.client.services.flow_registry import Component
 from streamlog.connectors.running.built_in_kinds import BUILT_IN
 from streamlog.connectors.running.connector import Connector

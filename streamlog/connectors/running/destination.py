@@ -5,13 +5,11 @@ has one description per topic, which it replaces after a migration. Any other re
 `_OTHER_RECORDS`, which counts as a second source. So are those whose keys a transform has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,20 +23,18 @@ from streamlog.client.declarations.descriptions import (
     store_source_tables,
 )
 from streamlog.client.reading.newest_record import newest_record
-from streamlog.client.reading.stored_keys import stored_keys
 from streamlog.client.services.internals import backend_of
 from streamlog.connectors.running.committed_records import read_records
-from streamlog.connectors.running.declared_rows import DeclaredRows
 from streamlog.connectors.running.positions import stored_positions
 from streamlog.connectors.running.row_descriptions import could_have_written, file_of
 from streamlog.errors import ConnectorError, StreamlogError
 from streamlog.files.column_types import types_of
-from streamlog.files.source_tables import SourceTable
 from streamlog.values.descriptions import EVENTS, FILES, TABLE, Description, Encoding
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.reading.stored_keys import stored_keys
+lazy from streamlog.connectors.running.declared_rows import DeclaredRows
+lazy from streamlog.files.source_tables import SourceTable
+lazy from streamlog.record import Record
 
 TABLE_TOPIC: Final = {"retention.ms": "-1"}
 """The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""

@@ -4,11 +4,9 @@ A source removes the columns before it yields a row, so they reach neither a tra
 matches no column is an error, because a misspelled or renamed column would otherwise be stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,8 +16,6 @@ from streamlog.errors.wording import invalid_argument
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, column_types, encoded_header
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Headers, Record
-
-T = TypeVar("T")
 
 
 class ExcludedColumns:
@@ -58,7 +54,7 @@ class ExcludedColumns:
                     f"cannot exclude the column {column!r}, because it identifies or orders the rows"
                 )
 
-    def without(self, row: Mapping[str, T], table: str = "") -> dict[str, T]:
+    def without[T](self, row: Mapping[str, T], table: str = "") -> dict[str, T]:
         """Return the other columns of a row."""
         return {column: cell for column, cell in row.items() if not self.matches(column, table)}
 

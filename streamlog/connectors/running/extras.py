@@ -1,7 +1,5 @@
 """Import the optional dependencies of individual connectors."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -6,21 +6,17 @@ them, without any values of keys:
     keys:CONNECTOR:TOPIC    `KeyForm` as JSON
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import AuthorizationError
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
-
-Layout = tuple[list[str], bool]
+type Layout = tuple[list[str], bool]
 """The order of an object's fields, and whether it has spaces after its separators."""
 
 

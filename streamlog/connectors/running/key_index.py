@@ -1,14 +1,12 @@
 """The latest record of each key, in a temporary database that moves to disk when it outgrows its cache."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
 from streamlog.record import Record, TopicPartition
 
-Entry = tuple[str, bytes, str, int, int, int, bool]
+type Entry = tuple[str, bytes, str, int, int, int, bool]
 """A scope in which keys are unique and a key, then the topic, partition, offset, timestamp and whether it is a row."""
 
 _COLUMNS: Final = "scope, key, topic, part, at, timestamp, is_row"

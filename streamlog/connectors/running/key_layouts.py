@@ -4,18 +4,14 @@ A key's fields get the order and spacing of the first key that had those fields,
 If all keys of a topic are written alike, they therefore keep their bytes.
 """
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.connectors.running.key_forms import KeyForms, Layout
 from streamlog.connectors.running.schema_headers import KeyVersions, key_versions, with_key_versions
-
-if TYPE_CHECKING:
-    from streamlog.record import Record
+lazy from streamlog.record import Record
 
 _decode: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _STORED_MAX: Final = 1_000

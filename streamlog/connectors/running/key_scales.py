@@ -4,21 +4,17 @@ A sink writes each key with its own scale. It also looks for the key without tra
 scale that the topic's keys have had. JSON Schema's timestamps are related in the same way, by their zones and digits.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import TypeShape
 from streamlog.values.spellings import scaled_like, time_in_style, with_times
-
-if TYPE_CHECKING:
-    from streamlog.connectors.running.key_forms import KeyForm, KeyForms
-    from streamlog.schemas.registry import Registry
+lazy from streamlog.connectors.running.key_forms import KeyForm, KeyForms
+lazy from streamlog.schemas.registry import Registry
 
 
 class KeyScales:

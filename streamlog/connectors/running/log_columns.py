@@ -5,14 +5,11 @@ A JSON line also keeps its fields. A value that does not fit the type of its col
 the sink makes the column text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import datetime
 from functools import lru_cache
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +22,7 @@ from streamlog.columns import Columns
 from streamlog.connectors.running.missing_columns import FILE, LINE
 from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.connectors.running.sink import Sink
+from streamlog.dates import datetime
 from streamlog.errors import SerializationError
 from streamlog.files.column_types import native_headers, types_of
 from streamlog.files.container_logs import unwrapped
@@ -32,9 +30,8 @@ from streamlog.files.json_logs import LOG_FIELDS
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.files.log_lines import KINDS, columns_of, format_of, line_of
 from streamlog.record import Headers, Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.survey import read_committed
 
 _CONVERTED_KINDS: Final = ("string", "timestamp", "integer", "double", "decimal")
 _CLASSES: Final = {"string": str, "timestamp": datetime, "integer": int}
@@ -181,8 +178,6 @@ class _TopicRows:
         return _Run(part, self._layouts, self._format)
 
     def _read(self, starts: Mapping[TopicPartition, int]) -> Iterable[Columns]:
-        from streamlog.streams.deployment.survey import read_committed  # Most layouts never need it.
-
         return read_committed(self._cluster, self._topic, starts, ("value", "headers"))
 
     def row_of(self, record: Record) -> Record:

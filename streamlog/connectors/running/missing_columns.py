@@ -1,7 +1,5 @@
 """The columns of log lines that a sink leaves out if it cannot add them to its target."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FILE: Final = "file"

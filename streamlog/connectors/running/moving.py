@@ -1,24 +1,18 @@
 """Translate the topic IDs and offsets that sources, sinks and `resend` have stored, for a mirror."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+lazy from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.services.moving import StateEntry, StoredState
 from streamlog.connectors.running import positions
-from streamlog.connectors.running.resending import ALL_BEFORE, marks_topic
+from streamlog.connectors.running.resend_progress import ALL_BEFORE, marks_topic
 from streamlog.connectors.running.sink_positions import moved_metadata
 from streamlog.errors import AuthorizationError
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
-
-    from streamlog.record import OffsetAndMetadata
+lazy from streamlog.record import OffsetAndMetadata
 
 
 class ConnectorState(StoredState):

@@ -5,16 +5,12 @@ to recognize an outdated record of a key that is in several partitions. They are
 new records are the newest ones rereads nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.running.sink_history import SinkHistory
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.connectors.running.sink_history import SinkHistory
+lazy from streamlog.record import Record, TopicPartition
 
 
 class NewerRecords:

@@ -1,7 +1,5 @@
 """Connector options, named after their Kafka Connect equivalents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

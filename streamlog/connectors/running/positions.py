@@ -15,11 +15,9 @@ records from `read_committed` consumers, so `wait_until_stable` waits for it if 
 Modeled on Kafka Connect's OffsetStorageWriter, which stores the offset under the key [connector, partition].
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,9 +27,7 @@ from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "connect-offsets"
 _NO_TOPIC: Final = ""
@@ -46,7 +42,7 @@ A source that began before 0.2.0 lacks it. It keeps the spelling of stored keys,
 POLL_MS: Final = 50
 WARN_AFTER_POLLS: Final = 40
 
-Position = Mapping[str, Any]
+type Position = Mapping[str, Any]
 
 
 class TrackedPosition(dict[str, Any]):

@@ -1,4 +1,4 @@
-"""Stop a sink whose target has the rows of a topic that was deleted and created again.
+"""Stop a sink whose target has the rows of a topic that was deleted and created again, or of a restored table.
 
 The positions in a target include the IDs of their topics. For a target without positions, such as a search index,
 the topic of `flow_registry` has those IDs instead:
@@ -6,21 +6,20 @@ the topic of `flow_registry` has those IDs instead:
     written:CONNECTOR    {"TOPIC": "TOPIC_ID"}
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Final
 
 import msgspec
 
 from streamlog.client.services.flow_registry import latest_values, write_values
+from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.errors import AuthorizationError, ConnectorError
+lazy from streamlog.connectors.running.connector import Connector
+lazy from streamlog.connectors.running.sink import Sink
+lazy from streamlog.connectors.running.sink_positions import SinkPositions
 
-if TYPE_CHECKING:
-    from streamlog.connectors.running.connector import Connector
-    from streamlog.connectors.running.sink import Sink
-    from streamlog.connectors.running.sink_positions import SinkPositions
+_DROP: Final = "drop the table or delete the output"
 
 
 def written_ids_key(connector: str) -> bytes:
@@ -75,11 +74,25 @@ class RecreatedTopics:
             own = self._positions.of_topic(topic)
             is_new = not any(position.place.endswith(f" {topic_id}") for position in own)
             if is_new and own and self._sink.has_rows([position.place for position in own]):
-                raise _error(topic, "drop the table or delete the output")
+                raise _error(topic, _DROP)
+
+    def check_rewind(self, topic: str) -> None:
+        """Check a topic that has lost records which the target has. Later changes of a table would not undo them."""
+        sink, places = self._sink, [position.place for position in self._positions.of_topic(topic)]
+        is_exact_copy = (
+            sink.checks_topic_ids and not sink.appends and has_row_keys(self._connector.cluster, topic)
+        )
+        if is_exact_copy and sink.has_rows(places):
+            raise _error(
+                topic, _DROP, "was restored or has lost its latest changes, and the target has those"
+            )
 
 
-def _error(topic: str, remedy: str) -> ConnectorError:
+def _error(
+    topic: str,
+    remedy: str,
+    problem: str = "was deleted and created again, and the target has the records of the deleted one",
+) -> ConnectorError:
     return ConnectorError(
-        f"topic {topic!r} was deleted and created again, and the target has the records of the deleted one. For an "
-        f"exact copy, {remedy}. To keep them, add --append (append=True)"
+        f"topic {topic!r} {problem}. For an exact copy, {remedy}. To keep them, add --append (append=True)"
     )

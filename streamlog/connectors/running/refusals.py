@@ -8,16 +8,13 @@ As in Kafka Connect's DeadLetterQueueReporter (KIP-298), a dead letter is the or
 `__connect.errors.*` headers that describe the error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.services.internals import runtime_of
-from streamlog.client.services.letters import PREFIX, LetterTopic, headers_about
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
     CommitFailedError,
@@ -32,12 +29,11 @@ from streamlog.errors.redacting import describe_error
 from streamlog.errors.schemas import is_mistake
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime.limited_log import LimitedLog
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.producing.producer_batch import SendFuture
-    from streamlog.connectors.running.options import Options
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.producing.producer_batch import SendFuture
+lazy from streamlog.client.services.letters import PREFIX, LetterTopic, headers_about
+lazy from streamlog.connectors.running.options import Options
 
 TRANSFORMATION: Final = "TRANSFORMATION"
 PUT: Final = "TASK_PUT"

@@ -9,8 +9,6 @@ A key becomes JSON too, except that a string is not quoted. `schema_headers` has
 Dead letters keep the original bytes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode
@@ -18,7 +16,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import cache
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -41,12 +39,10 @@ from streamlog.schemas.tables import key_shapes
 from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import TypeShape, to_json
 from streamlog.values.spellings import NOT_HELD, respelling, time_in_style, with_times
-
-if TYPE_CHECKING:
-    from streamlog.connectors.running.key_scales import KeyScales
-    from streamlog.connectors.running.refusals import Refusal
-    from streamlog.record import Headers, Record
-    from streamlog.schemas.decoding import Writer
+lazy from streamlog.connectors.running.key_scales import KeyScales
+lazy from streamlog.connectors.running.refusals import Refusal
+lazy from streamlog.record import Headers, Record
+lazy from streamlog.schemas.decoding import Writer
 
 _TIMES: Final = ("date", "time", "timestamp", "local")
 _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]+")

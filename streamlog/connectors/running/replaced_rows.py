@@ -1,33 +1,28 @@
-"""Decide whether a topic is a table, and stop a sink before one event replaces another.
+"""Stop a sink before one event replaces another.
 
 A database sink finds the earlier records in its table. For a search index, they are read from the topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from streamlog.client.declarations.descriptions import description_of, descriptions_of
+from streamlog.client.declarations.tables import is_table
 from streamlog.client.services.derived_topics import is_compacted
 from streamlog.client.services.flow_registry import components
-from streamlog.client.services.sql_exports import sql_export
 from streamlog.connectors.running.key_index import KeyIndex, entry_for
 from streamlog.connectors.running.schema_headers import key_spellings
 from streamlog.errors import AuthorizationError, ConnectorError
 from streamlog.files.change_headers import is_change
 from streamlog.record import TopicPartition
-from streamlog.values.descriptions import TABLE
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.running.sink import Sink
-    from streamlog.connectors.running.sink_history import SinkHistory
-    from streamlog.record import Record
+from streamlog.values.descriptions import merged
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.running.sink import Sink
+lazy from streamlog.connectors.running.sink_history import SinkHistory
+lazy from streamlog.record import Record
 
 
 class ReplacedRows:
@@ -125,28 +120,21 @@ def row_id(record: Record, fields: list[str]) -> bytes | None:
     return None
 
 
-def has_row_keys(cluster: Cluster, topic: str) -> bool:
-    """Return whether an import has found that a topic's keys identify rows."""
-    return any(source.has_row_keys for source in descriptions_of(cluster, topic))
-
-
 def _is_row_change(record: Record) -> bool:
     """Return whether a record is a tombstone or comes from a database table."""
     return (record.value is None and record.key is not None) or is_change(record.headers)
 
 
-def is_table(cluster: Cluster, topic: str) -> bool:
-    """Return whether a topic is described as a table, or has no known kind and is compacted or imported by key."""
-    if (description := description_of(cluster, topic)) and description.kind:
-        return description.kind == TABLE
-    if is_compacted(cluster, topic) or (description is not None and has_row_keys(cluster, topic)):
-        return True
-    return (sql := sql_export(cluster, [topic])) is not None and sql.has_table()
+def has_row_keys(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic is a table, or has no known kind and an import has found that its keys identify rows."""
+    writers = descriptions_of(cluster, topic)
+    is_imported_by_key = merged(writers).kind is None and any(writer.has_row_keys for writer in writers)
+    return is_imported_by_key or is_table(cluster, topic)
 
 
 def _holds_updates(cluster: Cluster, topic: str) -> bool:
     """Return whether a topic is a table, or is written by something whose keys may identify rows."""
-    if is_table(cluster, topic):
+    if has_row_keys(cluster, topic):
         return True
     if (description := description_of(cluster, topic)) and description.kind:
         return False

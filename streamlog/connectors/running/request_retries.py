@@ -3,8 +3,6 @@
 The source's generator stays suspended during the backoff, so it keeps all that it knows about the poll.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final

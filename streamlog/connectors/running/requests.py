@@ -4,11 +4,9 @@ The workers of the same `Cluster` are called directly, which also works in memor
 others are reached through the directory's owner. The request names the first kind, so none responds twice.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -17,14 +15,12 @@ from streamlog.backends.local.relay import NoListenerError, answering, ask
 from streamlog.backends.remote import KAFKA
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import IllegalStateError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 REPLY_MS_MAX: Final = 60_000
 """The default time limit. Stopping a connector first completes its current batch."""
 
-Handler = Callable[[dict[str, Any]], Any]
+type Handler = Callable[[dict[str, Any]], Any]
 
 _handlers: Final[WeakKeyDictionary[object, dict[str, Handler]]] = WeakKeyDictionary()
 

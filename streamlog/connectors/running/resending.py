@@ -1,8 +1,6 @@
 """Send dead letters back to their original topics, each at most once.
 
-    group resend-TOPIC            its offsets: every earlier letter has been resent or skipped
-    topic connect-resent-TOPIC    one key for each later letter that was resent individually, and a copy of
-                                  each offset, because the group's offsets can expire
+`resend_progress` notes the letters that have been sent.
 
 Invariants:
  1. A letter is sent in the same transaction as the offset or the key that records it.
@@ -10,13 +8,11 @@ Invariants:
     fenced call starts again, so concurrent calls send each letter once.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -34,7 +30,7 @@ from streamlog.client.groups.resent_copies import (
 from streamlog.client.handles import OMITTED, Handle, name_of, selection
 from streamlog.client.queues.moved_topics import MovedTopics, moved_topics, warn_of_failed_jobs
 from streamlog.client.queues.share_group import DEFAULTS as QUEUE_DEFAULTS
-from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics, readable_config
+from streamlog.client.services.derived_topics import readable_config
 from streamlog.client.services.flow_registry import components
 from streamlog.client.services.internals import (
     AsyncCluster,
@@ -54,6 +50,14 @@ from streamlog.client.services.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.refusals import ROW_FIELDS
 from streamlog.connectors.running.replaced_rows import row_id
+from streamlog.connectors.running.resend_progress import (
+    Position,
+    ResendProgress,
+    create_marks_topic,
+    marks_topic,
+    offsets_group,
+    reader_of,
+)
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -66,11 +70,9 @@ from streamlog.files.column_types import HEADER
 from streamlog.files.imported_rows import IMPORT_HEADERS
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.producing.producer import Producer
 
 POLL_SECONDS: Final = 0.25
 BATCH_RECORDS_MAX: Final = 1_000
@@ -80,12 +82,6 @@ SCAN_RECORDS_MAX: Final = 1_000
 
 BATCH_OVERHEAD_BYTES: Final = 256
 """An upper bound for the framing of a compressed batch with one record."""
-
-ALL_BEFORE: Final = -1
-"""The offset in the key whose value is a copy of a partition's committed offset."""
-
-Position = tuple[int, int]
-"""The partition and offset of a dead letter."""
 
 _log: Final = Logger("streamlog.connectors")
 
@@ -162,7 +158,16 @@ def resend(
 def retry_jobs(cluster: Cluster, topic: str, positions: Iterable[Position], moved: MovedTopics) -> Resent:
     """Resend the letters of a queue. Those that are skipped stay pending, so that they are still listed."""
     run = _Retrying(cluster, topic, None, False, moved)
-    return _complete(run, cluster, topic, _letters_at(cluster, topic, set(positions)))
+    return _complete(run, cluster, topic, _letters_at(cluster, topic, set(positions), skips_deleted=True))
+
+
+def resend_corrected(
+    cluster: Cluster, topic: str, position: Position, correct: Callable[[Record], Record]
+) -> Resent:
+    """Resend one letter like `retry_jobs`, but write what `correct` returns for its original record."""
+    run = _Retrying(cluster, topic, None, False, moved_topics(cluster, topic))
+    run.correct = correct
+    return _complete(run, cluster, topic, _letters_at(cluster, topic, {position}))
 
 
 def discard(cluster: Cluster, topic: str, positions: Iterable[Position]) -> None:
@@ -171,7 +176,7 @@ def discard(cluster: Cluster, topic: str, positions: Iterable[Position]) -> None
         _Discarding(cluster, topic, None, True, set()),
         cluster,
         topic,
-        _letters_at(cluster, topic, set(positions)),
+        _letters_at(cluster, topic, set(positions), skips_deleted=True),
     )
 
 
@@ -212,7 +217,7 @@ def resent_filter(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Calla
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    return _ResendOffsets(blocking_of(cluster), name_of(topic)).is_resent
+    return ResendProgress(blocking_of(cluster), name_of(topic)).is_resent
 
 
 def pending_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Iterator[Record]:
@@ -233,59 +238,10 @@ def pending_letters(cluster: Cluster | AsyncCluster, topic: str | Handle) -> Ite
 
 def pending_letters_from(cluster: Cluster, topic: str, starts: Mapping[int, int]) -> Iterator[Record]:
     """Iterate over the pending letters, from an offset of each partition on."""
-    progress = _ResendOffsets(cluster, topic)
-    with _reader(cluster, topic) as consumer:
+    progress = ResendProgress(cluster, topic)
+    with reader_of(cluster, topic) as consumer:
         progress.seek(consumer, starts)
         yield from (letter for letter in consumer if progress.is_pending(letter))
-
-
-class _ResendOffsets:
-    """A snapshot of the letters of a topic that have been resent or skipped."""
-
-    def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._topic_id = cluster.topic(topic).topic_id
-        self.marked: set[Position] = set()
-        self._committed: dict[int, int] = {}
-        # Read the keys first: a key is deleted together with the commit of an offset that covers it.
-        if marks_topic(topic) in cluster.topics:
-            with _reader(cluster, marks_topic(topic)) as consumer:
-                for record in consumer:
-                    topic_id, partition, offset = msgspec.json.decode(record.key or b"")
-                    if topic_id != self._topic_id:
-                        continue
-                    if offset == ALL_BEFORE:
-                        self._committed[partition] = int(record.value or 0)
-                    else:
-                        (self.marked.add if record.value else self.marked.discard)((partition, offset))
-        self._committed |= {
-            tp.partition: offset
-            for tp, offset in cluster.consumer_group(offsets_group(topic)).offsets().items()
-            if tp.topic == topic
-        }
-
-    def is_resent(self, partition: int, offset: int) -> bool:
-        return offset < self._committed.get(partition, 0) or (partition, offset) in self.marked
-
-    def is_pending(self, letter: Record) -> bool:
-        """A copy that was resent to a group which reads the letters is not another letter."""
-        is_copy = record_for(offsets_group(letter.topic), letter) is None
-        return not is_copy and not self.is_resent(letter.partition, letter.offset)
-
-    def key(self, letter: Record) -> bytes:
-        return msgspec.json.encode([self._topic_id, letter.partition, letter.offset])
-
-    def offset_marks(self, letters: list[Record]) -> list[tuple[bytes, bytes | None]]:
-        """Note that all letters up to these are resent, and return the records that store the offsets."""
-        self._committed |= {letter.partition: letter.offset + 1 for letter in letters}
-        return [
-            (msgspec.json.encode([self._topic_id, partition, ALL_BEFORE]), b"%d" % offset)
-            for partition, offset in self._committed.items()
-        ]
-
-    def seek(self, consumer: Consumer, starts: Mapping[int, int]) -> None:
-        """Position a consumer of the topic after the committed offsets, and not before `starts`."""
-        for tp, first in consumer.beginning_offsets(list(consumer.assignment)).items():
-            consumer.seek(tp, max(first, self._committed.get(tp.partition, 0), starts.get(tp.partition, 0)))
 
 
 class _Run:
@@ -301,6 +257,7 @@ class _Run:
         self._sink_rows: dict[tuple[str, str | None, str], _SinkRows] = {}
         self._has_marks_topic = False
         self._is_committed: dict[tuple[str, int, int], bool] = {}
+        self.correct: Callable[[Record], Record] = lambda original: original
         self.topics: Counter[str] = Counter()
         self.skipped = 0
 
@@ -325,8 +282,8 @@ class _Run:
 
     def send_all(self, producer: Producer) -> None:
         """Send the letters after the committed offsets. Those before an unusable letter are committed."""
-        progress = _ResendOffsets(self._cluster, self._topic)
-        with _reader(self._cluster, self._topic, group_id=offsets_group(self._topic)) as consumer:
+        progress = ResendProgress(self._cluster, self._topic)
+        with reader_of(self._cluster, self._topic, group_id=offsets_group(self._topic)) as consumer:
             progress.seek(consumer, {})
             while not consumer.at_end:
                 letters = consumer.poll(POLL_SECONDS, BATCH_RECORDS_MAX)
@@ -334,7 +291,7 @@ class _Run:
                 for letter in reversed(letters[len(done) :]):
                     consumer.seek((letter.topic, letter.partition), letter.offset)
                 passed = [
-                    progress.key(letter)
+                    progress.key(letter.partition, letter.offset)
                     for letter in done
                     if (letter.partition, letter.offset) in progress.marked
                 ]
@@ -350,7 +307,7 @@ class _Run:
 
     def send_selected(self, producer: Producer, letters: list[Record]) -> None:
         """Send the given letters, or none if one of them is unusable."""
-        progress = _ResendOffsets(self._cluster, self._topic)
+        progress = ResendProgress(self._cluster, self._topic)
         pending = [letter for letter in letters if progress.is_pending(letter)]
         runnable = self._without_moved(pending)
         _, originals, failure = self._restored(runnable, progress)
@@ -363,7 +320,9 @@ class _Run:
         ]
         for start in range(0, len(finished), BATCH_RECORDS_MAX):
             batch = finished[start : start + BATCH_RECORDS_MAX]
-            marks: list[tuple[bytes, bytes | None]] = [(progress.key(letter), b"true") for letter, _ in batch]
+            marks: list[tuple[bytes, bytes | None]] = [
+                (progress.key(letter.partition, letter.offset), b"true") for letter, _ in batch
+            ]
             self._commit(producer, None, [original for _, original in batch], marks)
         self.skipped += len(pending) - len(finished)
 
@@ -377,7 +336,7 @@ class _Run:
         return [letter for letter, origin in zip(letters, origins, strict=True) if origin not in self._moved]
 
     def _restored(
-        self, letters: list[Record], progress: _ResendOffsets
+        self, letters: list[Record], progress: ResendProgress
     ) -> tuple[list[Record], list[Record | None], ConfigError | None]:
         """Return the letters before the first unusable one, their originals (None to skip) and its error."""
         originals: list[Record | None] = []
@@ -428,7 +387,7 @@ class _Run:
             if record is not None:
                 by_topic.setdefault(record.topic, []).append(record)
         if not self._has_marks_topic:
-            DerivedTopics(self._cluster, [self._topic]).ensure(marks_topic(self._topic), 1, COMPACTED)
+            create_marks_topic(self._cluster, self._topic)
             self._has_marks_topic = True
         with producer.transaction(consumer):
             for name, records in by_topic.items():
@@ -500,6 +459,7 @@ class _Run:
         ):
             reason = "its key has a later record in"
         else:
+            original = self.correct(original)
             record = (
                 destination.copy_for(_failed_group(about), _with_failure(original, about))
                 if is_copy
@@ -527,7 +487,7 @@ class _Latest(NamedTuple):
     checksum: int
 
 
-_LatestByKey = dict[bytes | None, dict[int, _Latest]]
+type _LatestByKey = dict[bytes | None, dict[int, _Latest]]
 
 
 def _checksum(record: Record) -> int:
@@ -535,7 +495,7 @@ def _checksum(record: Record) -> int:
 
 
 class _Retrying(_Run):
-    """One call of `retry_jobs`."""
+    """One call of `retry_jobs` or `resend_corrected`."""
 
     keeps_obsolete = True
 
@@ -576,7 +536,7 @@ class _Destination:
         return self._stable.get(key, {}) | self._unstable.get(key, {})
 
     def _read(self, latest: _LatestByKey, isolation_level: str) -> dict[TopicPartition, int]:
-        with _reader(self._cluster, self._topic, isolation_level) as consumer:
+        with reader_of(self._cluster, self._topic, isolation_level) as consumer:
             for tp, offset in self._next_offsets.items():
                 consumer.seek(tp, offset)
             for record in filter(None, map(self._keyed, consumer)):
@@ -767,30 +727,6 @@ def _failed_group(about: dict[str, str]) -> str | None:
     return about.get("group") or (connector and f"connect-{connector}") or None
 
 
-def offsets_group(topic: str) -> str:
-    return f"resend-{topic}"
-
-
-def marks_topic(topic: str) -> str:
-    return f"connect-resent-{topic}"
-
-
-def _reader(
-    cluster: Cluster, topic: str, isolation_level: str = "read_committed", **options: Any
-) -> Consumer:
-    """Create a consumer of the records that a topic has now."""
-    partitions = [partition.topic_partition for partition in cluster.topic(topic)]
-    consumer = cluster.consumer(
-        stop_at_end=True,
-        isolation_level=isolation_level,
-        auto_offset_reset="earliest",
-        enable_auto_commit=False,
-        **options,
-    )
-    keep_resent_copies(consumer).assign(partitions)
-    return consumer
-
-
 def _position(given: object) -> Position:
     pair = tuple(given) if isinstance(given, (tuple, list)) else (0, given)
     if len(pair) != 2 or not all(type(number) is int and number >= 0 for number in pair):
@@ -804,10 +740,12 @@ def _position(given: object) -> Position:
     return pair[0], pair[1]
 
 
-def _letters_at(cluster: Cluster, topic: str, wanted: set[Position]) -> list[Record]:
+def _letters_at(
+    cluster: Cluster, topic: str, wanted: set[Position], *, skips_deleted: bool = False
+) -> list[Record]:
     """Read the letters at the given positions, in order. Raise `ConfigError` if one does not exist."""
     letters = []
-    with _reader(cluster, topic) as consumer:
+    with reader_of(cluster, topic) as consumer:
         partitions = list(consumer.assignment)
         firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
         previous: Record | None = None
@@ -823,6 +761,11 @@ def _letters_at(cluster: Cluster, topic: str, wanted: set[Position]) -> list[Rec
                 while consumer.position(tp) <= offset:
                     found = next(iter(consumer.poll(POLL_SECONDS, 1)), None)
             if found is None or found.offset != offset:
+                if skips_deleted and offset < consumer.beginning_offsets([tp])[tp]:
+                    previous = (
+                        None  # another call has handled the letter, and `delete_finished` has deleted it
+                    )
+                    continue
                 raise ConfigError(
                     f"there is no dead letter at {tp}@{offset}; nothing was resent",
                     option="offsets",

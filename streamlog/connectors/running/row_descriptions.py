@@ -1,20 +1,18 @@
 """Build the description of a topic that holds imported rows. The types of their columns are in record headers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.connectors.running.schema_headers import ValueSchema
-from streamlog.files.change_headers import is_change
-from streamlog.files.source_tables import SourceColumn, SourceTable
 from streamlog.record import Record
 from streamlog.values.descriptions import FILES, TABLE, Description, Encoding
 from streamlog.values.numbers import DECODER
 from streamlog.values.shapes import Field, TypeShape
+lazy from streamlog.connectors.running.schema_headers import ValueSchema
+lazy from streamlog.files.change_headers import is_change
+lazy from streamlog.files.source_tables import SourceColumn, SourceTable
 
 _KINDS: Final = {
     "boolean": "boolean", "integer": "long", "double": "double", "decimal": "decimal", "date": "date",

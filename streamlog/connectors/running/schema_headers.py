@@ -1,15 +1,14 @@
 """The headers in which `registered_records` and `described_records` give types to a sink. They are never stored."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.files.column_types import NATIVE_HEADER
 from streamlog.record import Record
 from streamlog.values.described_values import split_window
@@ -21,9 +20,11 @@ from streamlog.values.times import EPOCH
 VALUE_SCHEMA: Final = "streamlog.value-schema"
 KEY_VERSIONS: Final = "streamlog.key-versions"
 KEY_SCHEMA: Final = "streamlog.key-schema"
+DELETED_GROUP: Final = "streamlog.deleted-group"
+"""The header in which a view's tombstone has its grouping columns, as a JSON object."""
 OPERATION: Final = "_op"
 """The field that marks each change in the history of a table, and the header of a record that has been given it."""
-SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_SCHEMA, NATIVE_HEADER)
+SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_SCHEMA, NATIVE_HEADER, DELETED_GROUP)
 """The headers that describe types, and so never become columns."""
 WINDOW: Final = ("window_start", "window_end")
 """The columns for the window of a key."""
@@ -62,6 +63,8 @@ class KeySchema(msgspec.Struct, frozen=True):
     """Whether this comes from the topic's description, and not from a registered schema."""
     is_none: bool = False
     """Whether the key is that of an application's group of None."""
+    has_group_columns: bool = False
+    """Whether the record is a view's row whose value has been given the columns of its key."""
 
     def window(self, key: bytes, fields: Iterable[str]) -> dict[str, datetime]:
         """Return the `WINDOW` columns of a key, if it has a window, except those that the value has as fields."""

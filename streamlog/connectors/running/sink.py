@@ -1,19 +1,17 @@
 """The interface between a sink connector and its sink, and the adapter for users' functions and objects."""
 
-from __future__ import annotations
-
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
 
-from streamlog.client.groups.worker import check_finished
 from streamlog.connectors.running.refusals import Refused
-from streamlog.files.source_tables import SourceTable
 from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.groups.worker import check_finished
+lazy from streamlog.files.source_tables import SourceTable
 
-Batches = Iterator[list[Record] | None]
-Repeated = Callable[[list[Record], Callable[[Record], str]], list[Record]]
+type Batches = Iterator[list[Record] | None]
+type Repeated = Callable[[list[Record], Callable[[Record], str]], list[Record]]
 """Returns the records whose key occurs earlier in the topics. The second argument names each record's target."""
 
 
@@ -44,6 +42,14 @@ class BatchLimits(msgspec.Struct, frozen=True):
     records_max: int
     bytes_max: int
     ms_max: int
+
+
+class GroupUse(msgspec.Struct, frozen=True):
+    """The grouping columns and window bounds of a view that a target takes."""
+
+    columns: Sequence[str] = ()
+    keys: Sequence[str] = ()
+    """Those that identify the target's rows, unless the record key does."""
 
 
 class Sink:
@@ -97,8 +103,8 @@ class Sink:
     """Write records and positions atomically. After `Refused`, which writes nothing, the rest is retried."""
     write_if_complete: Callable[[list[Record], Mapping[str, int]], bool]
     """Like `write`, but write nothing and return `False` if later records might complete the batch."""
-    count_other_rows: Callable[[Batches], Mapping[str, int]]
-    """Return, by table, the number of rows that none of these records identifies, unless it is 0."""
+    count_other_rows: Callable[[Batches], Mapping[str, int | None]]
+    """Return, by table, the number of rows that the topics have lost unless it is 0, or `None` if it is unknown."""
 
     row_counts: dict[str, int]
     """The number of rows of a table in the files, by place. `positions` reads them, and each write stores them."""
@@ -121,6 +127,10 @@ class Sink:
         Each has its kind from `values.inference`, or an empty string if it has no type or another one.
         """
         return {}
+
+    def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
+        """Return which of a view's grouping columns the target of a record takes. See `group_columns.py`."""
+        return GroupUse()
 
     def is_taken_over(self, topic: str) -> bool:
         """Return whether an earlier release or another program has started the files of a topic."""

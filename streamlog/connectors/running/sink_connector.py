@@ -14,13 +14,11 @@ uncommitted, until a limit is reached. Other sinks get batches that take them ab
 Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combined into one call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.cancellation import Cancellation
 from streamlog.client.consuming.consumer import engine_of
@@ -30,7 +28,7 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.handles import Handle, name_of
-from streamlog.client.services.internals import internal_producer
+from streamlog.client.services.internals import internal_producer, is_remote
 from streamlog.client.services.offset_history import OffsetHistory
 from streamlog.client.services.record_sizes import any_size
 from streamlog.client.services.sql_exports import SqlExport, sql_export
@@ -40,7 +38,7 @@ from streamlog.connectors.running.key_forms import KeyForms
 from streamlog.connectors.running.newer_records import NewerRecords
 from streamlog.connectors.running.recreated_topics import RecreatedTopics
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
-from streamlog.connectors.running.replaced_rows import ReplacedRows, has_keys, is_table, row_id
+from streamlog.connectors.running.replaced_rows import ReplacedRows, has_keys, has_row_keys, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, MissingColumnsError, Sink
 from streamlog.connectors.running.sink_conversion import SinkConversion
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
@@ -48,16 +46,14 @@ from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.connectors.running.sink_readings import SinkReadings
 from streamlog.connectors.running.table_export import TableExport
 from streamlog.errors import CommitFailedError, IllegalStateError
-from streamlog.record import Record, TopicPartition
+from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime import WARNING
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.client.producing.producer import Producer
-    from streamlog.client.producing.producer_batch import SendFuture
-    from streamlog.connectors.running.options import Options
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.client.producing.producer_batch import SendFuture
+lazy from streamlog.connectors.running.options import Options
 
 CONVERSION: Final = "VALUE_CONVERTER"
 """The stage at which a record that does not match its schema is rejected."""
@@ -120,7 +116,7 @@ class SinkConnector(Connector):
         self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
         self._replaced_rows = ReplacedRows(cluster, self._sink, self._records)
         self._newer = NewerRecords(cluster, self._records)
-        self._sink.is_table = partial(is_table, cluster)
+        self._sink.is_table = partial(has_row_keys, cluster)
         readings = SinkReadings(cluster, name, self._has_started)
         self._conversion = SinkConversion(
             cluster,
@@ -164,6 +160,14 @@ class SinkConnector(Connector):
     def ask_to_stop(self) -> None:
         super().ask_to_stop()
         self._cancellation.cancel()
+        self._end_poll()
+
+    def ask_to_end(self) -> None:
+        if not self.is_ending:
+            super().ask_to_end()
+            self._end_poll()
+
+    def _end_poll(self) -> None:
         consumer = self._consumer
         if consumer is not None:
             consumer.wakeup()
@@ -254,7 +258,21 @@ class SinkConnector(Connector):
             self._seek_to_stored(partitions)
         else:
             self._discard_buffered(partitions)
+            if self._sink.keeps_rows:
+                commits = committed_with_metadata(self._group(), partitions)
+                self._check_tombstones(
+                    {tp: commits[tp].offset if tp in commits else 0 for tp in partitions}, commits
+                )
         hold_tables(self.cluster, self._group(), self._consumer, partitions)
+        if self.is_ending:
+            self._end_poll()  # the partitions may have no new records to wait for
+
+    def _check_tombstones(
+        self, offsets: Mapping[TopicPartition, int], commits: Mapping[TopicPartition, OffsetAndMetadata]
+    ) -> None:
+        """Check the offsets at which the sink resumes. It begins again where it has been reset, or has not read yet."""
+        new = {tp for tp, commit in commits.items() if commit.metadata in (RESET, START)}
+        self._records.check_tombstones(self._sink, {tp: 0 if tp in new else offsets[tp] for tp in offsets})
 
     def _wait_for_topics(self) -> bool:
         """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
@@ -296,7 +314,9 @@ class SinkConnector(Connector):
                 self._cancellation.run(self._sql.catch_up)
                 has_caught_up = True
             is_overdue = is_last_poll and finish.is_overdue()
-            polled = [] if is_overdue else consumer.poll(POLL_SECONDS, max_records=pacing.size)
+            has_read_all = is_last_poll and finish.has_reached_ends and self._is_at_end(consumer)
+            wait_seconds = 0 if has_read_all else POLL_SECONDS
+            polled = [] if is_overdue else consumer.poll(wait_seconds, max_records=pacing.size)
             self.missed += engine_of(consumer).gaps.take_count()
             if self._has_new_members:
                 self._check_members()
@@ -577,7 +597,8 @@ class SinkConnector(Connector):
         assert self._consumer is not None
         self._hold(self._consumer, 1000, lambda: self.is_paused)
         if not self.is_paused:
-            self._records.check_tombstones(self._sink)
+            positions = {tp: self._consumer.position(tp) for tp in self._consumer.assignment}
+            self._records.check_tombstones(self._sink, positions)
 
     def _hold(self, consumer: Consumer, ms: int, waits: Callable[[], bool] = lambda: True) -> None:
         """Wait with all partitions paused, polling to remain a member of the group."""
@@ -616,17 +637,20 @@ class SinkConnector(Connector):
         self._conversion.start(self.topics)
         self._sink.check_written_records(self.name, self._records.batches())
         commits = committed_with_metadata(self._group(), partitions)
+        if not (
+            self._has_checked_start and is_remote(self.cluster)
+        ):  # the check is too slow there to be repeated
+            self._check_tombstones({tp: self._positions.stored_offset(tp) for tp in partitions}, commits)
         if partitions and not self._has_checked_start:
             resets = {tp for tp, commit in commits.items() if commit.metadata == RESET}
             self._records.check_start(lambda tp: tp in resets or self._positions.stored_offset(tp))
-            self._records.check_tombstones(self._sink)
             if not resets:
                 self._sink.check_target()
             self._has_checked_start = True
         # A mirror gives its topics new IDs, and resets their sinks.
         moved = {tp.topic for tp, commit in commits.items() if commit.metadata.startswith(RESET)}
         self._recreated.check({tp.topic for tp in partitions} - moved, will_write=False)
-        self._positions.resume(self._consumer, partitions, commits)
+        self._positions.resume(self._consumer, partitions, commits, self._recreated.check_rewind)
 
     def _prepared(self, polled: list[Record]) -> list[Record]:
         """Return records as the sink receives them, without reporting the rejected ones."""
@@ -648,6 +672,11 @@ class _Finish:
         self._now_ms = now_ms
         self._ends: dict[TopicPartition, int] = {}
         self._reached_ms: int | None = None
+
+    @property
+    def has_reached_ends(self) -> bool:
+        """Whether the last call of `is_overdue` found the consumer at the ends that its partitions had at first."""
+        return self._reached_ms is not None
 
     def is_overdue(self) -> bool:
         partitions = self._consumer.assignment

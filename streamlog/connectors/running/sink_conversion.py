@@ -1,17 +1,16 @@
 """Convert polled records to those that a sink receives.
 
-built-in sink:  registered schemas, SQL's types --> predicate, transform --> the topic's description
+built-in sink:  registered schemas, SQL's types --> predicate, transform --> the topic's description,
+                                                                             a view's grouping columns
 function:       the formats of handles          --> predicate, transform
 """
-
-from __future__ import annotations
 
 import re
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -20,22 +19,23 @@ from streamlog.client.services.schema_presence import has_remote_registry, may_h
 from streamlog.connectors.running.copied_tables import CopiedTables
 from streamlog.connectors.running.decided_records import with_decided_types
 from streamlog.connectors.running.described_records import DescribedRecords
+from streamlog.connectors.running.group_columns import with_group_columns
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.schema_headers import plain_key
 from streamlog.connectors.running.sink import CustomSink, Sink
 from streamlog.errors import DeserializationError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.handles import Handle
-    from streamlog.client.services.sql_exports import SqlExport
-    from streamlog.connectors.running.key_forms import KeyForms
-    from streamlog.connectors.running.key_scales import KeyScales
-    from streamlog.connectors.running.refusals import Refusal, Refusals
-    from streamlog.connectors.running.sink_readings import SinkReadings
-    from streamlog.record import Record
-    from streamlog.schemas.registry import Registry
-    from streamlog.schemas.remote import RemoteRegistry
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.handles import Handle
+lazy from streamlog.client.services.sql_exports import SqlExport
+lazy from streamlog.connectors.running.key_forms import KeyForms
+lazy from streamlog.connectors.running.key_scales import KeyScales
+lazy from streamlog.connectors.running.refusals import Refusal, Refusals
+lazy from streamlog.connectors.running.registered_records import decoded_records
+lazy from streamlog.connectors.running.sink_readings import SinkReadings
+lazy from streamlog.record import Record
+lazy from streamlog.schemas.opening import remote_registry
+lazy from streamlog.schemas.registry import Registry, registry_of
+lazy from streamlog.schemas.remote import RemoteRegistry
 
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
@@ -43,11 +43,11 @@ _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 class Converted(NamedTuple):
     """A batch for a sink. Rejected records have their stored bytes, which their dead letters keep."""
 
-    records: list[Record]
-    originals: list[Record]
+    records: "list[Record]"
+    originals: "list[Record]"
     """The stored form of each record. A list of pairs would trigger full garbage collections."""
-    undecodable: list[Refusal]
-    failed: list[Refusal]
+    undecodable: "list[Refusal]"
+    failed: "list[Refusal]"
     """The records for which the predicate or the transform has raised an error."""
 
 
@@ -118,13 +118,38 @@ class SinkConversion:
                 arguments.append(argument)
             originals = [stored[id(record)] for record in arguments]
             failed = [(stored[id(record)], error) for record, error in failed]
+        rekeyed = set()
+        if sql is not None and not self._refusals.is_passthrough:
+            changes = zip(originals, records, arguments, strict=True)
+            rekeyed = {id(stored) for stored, result, argument in changes if result.key != argument.key}
         if self._uses_descriptions and self._needs_descriptions(polled):
             for topic, described in self._described.items():
                 described.check_batch([record for record in originals if record.topic == topic])
             records, originals = _each(self._with_description, originals, undecodable, records, arguments)
         if self._uses_descriptions:
             records = _in_utf8(records)
+            if sql is not None:
+                records = self._with_group_columns(records, originals, rekeyed, sql)
         return Converted(records, originals, undecodable, failed)
+
+    def _with_group_columns(
+        self, records: list[Record], originals: list[Record], rekeyed: set[int], sql: SqlExport
+    ) -> list[Record]:
+        """Convert the rows of views, except those whose originals are in `rekeyed` by their `id`."""
+        topics = filter(self._readings.has_group_columns, self._described)
+        views = {topic: view for topic in topics if (view := sql.view_keys(topic))}
+        if not views:
+            return records
+        by_route: dict[tuple[str, str], list[int]] = {}
+        for at, (record, stored) in enumerate(zip(records, originals, strict=True)):
+            if stored.topic in views and stored.key is not None and id(stored) not in rekeyed:
+                by_route.setdefault((stored.topic, record.topic), []).append(at)
+        records = list(records)
+        for (topic, _), places in by_route.items():
+            rows, keys = [records[at] for at in places], [originals[at].key for at in places]
+            for at, row in zip(places, with_group_columns(self._sink, views[topic], rows, keys), strict=True):
+                records[at] = row
+        return records
 
     def identities(self, records: list[Record]) -> list[bytes | None]:
         """Return a value for each record's key that is equal for all its spellings."""
@@ -164,11 +189,6 @@ class SinkConversion:
         self, records: list[Record], reads: str, refused: list[Refusal]
     ) -> tuple[list[Record], list[Record]]:
         """Decode registered data with the registry of each topic."""
-        from streamlog.connectors.running.key_scales import KeyScales
-        from streamlog.connectors.running.registered_records import decoded_records
-        from streamlog.schemas.opening import remote_registry
-        from streamlog.schemas.registry import registry_of
-
         own = registry_of(self._cluster)
         if self._registry_url and self._named_registry is None:
             self._named_registry = remote_registry({"schema_registry_url": self._registry_url})

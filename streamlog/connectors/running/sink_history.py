@@ -1,28 +1,27 @@
 """Reread a sink's topics, and report the records that they lost before the sink read them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
+from streamlog.client.cluster_core import is_remote
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.declarations.holds import end_of_hold
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.resent_copies import records_for
-from streamlog.client.reading.expired_tombstones import has_record_since, may_have_missed_tombstones
+from streamlog.client.reading.missed_tombstones import Missed, has_record_since, missed_by, note_harmless_ends
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError, IllegalStateError
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.running.connector import Connector
-    from streamlog.record import Record, TopicPartition
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.connectors.running.connector import Connector
+lazy from streamlog.record import Record, TopicPartition
 
 POLL_SECONDS: Final = 0.25
+_KEEP_ROWS: Final = "or keep those rows with --append (append=True)"
 
 
 class SinkHistory:
@@ -84,24 +83,48 @@ class SinkHistory:
                 subject = f"connector {self._connector.name!r} on topic {topic!r}"
                 pitfalls.warn("sink-starts-late", subject, message, count=0)
 
-    def check_tombstones(self, sink: Sink) -> None:
-        """Raise `ConnectorError` if the sink has rows whose tombstones were removed while it was stopped."""
-        if sink.appends or not hasattr(sink, "count_other_rows"):
+    def check_tombstones(self, sink: Sink, offsets: Mapping[TopicPartition, int]) -> None:
+        """Raise `ConnectorError` if a sink that resumes at some offsets may have rows whose tombstones are gone."""
+        if not sink.keeps_rows:
             return
-        if any(map(self._may_have_missed_tombstones, self._connector.topics)):
-            for table, count in sink.count_other_rows(self.batches(only_written=False)).items():
+        note_harmless_ends(self._cluster, SINK_PREFIX + self._connector.name, offsets)
+        missed = {topic: self._missed(topic, offsets) for topic in self._connector.topics}
+        if all(evidence is Missed.NOTHING for evidence in missed.values()):
+            return
+        if hasattr(sink, "count_other_rows"):
+            counts = sink.count_other_rows(self.batches(only_written=False))
+            for table, count in counts.items():
+                if count is not None:
+                    raise ConnectorError(
+                        f"table {table!r} has {plural(count, 'row')} whose key is not in the topic. Compaction may "
+                        f"have removed tombstones before they were read: {end_of_hold('sink')}. Drop the table to "
+                        f"have it written again, {_KEEP_ROWS}"
+                    )
+            if not counts:
+                return
+            remedy = f"Drop {', '.join(f'table {table!r}' for table in counts)} to have it written again"
+        else:
+            remedy = "Empty the target and reset the connector to have it written again"
+        for topic, evidence in missed.items():
+            if evidence is Missed.TOMBSTONE:
                 raise ConnectorError(
-                    f"table {table!r} has {plural(count, 'row')} whose key is not in the topic. The sink was stopped "
-                    "for longer than delete.retention.ms, so compaction may have removed tombstones before they were "
-                    "read. Drop the table to have it written again, or keep those rows with --append (append=True)"
+                    f"the target may have rows that were deleted, because compaction has removed tombstones of "
+                    f"{topic!r} before they were read: {end_of_hold('sink')}. {remedy}, {_KEEP_ROWS}"
                 )
 
-    def _may_have_missed_tombstones(self, topic: str) -> bool:
-        offsets = {tp: offset for tp in self._partitions(topic) if (offset := self._stored_offset(tp))}
-        has_read_since = partial(self._has_read_since, offsets)
-        if not offsets or not may_have_missed_tombstones(self._cluster, topic, offsets, has_read_since):
-            return False
-        with self._consumer() as consumer:  # a removed tombstone leaves a gap in the offsets
+    def _missed(self, topic: str, offsets: Mapping[TopicPartition, int]) -> Missed:
+        offsets = {tp: offset for tp, offset in offsets.items() if tp.topic == topic and offset}
+        if not offsets:
+            return Missed.NOTHING
+        group_id = SINK_PREFIX + self._connector.name
+        missed = missed_by(self._cluster, group_id, topic, offsets, partial(self._has_read_since, offsets))
+        if missed is Missed.SUSPECTED and is_remote(self._cluster) and not self._has_gaps(offsets):
+            return Missed.NOTHING
+        return missed
+
+    def _has_gaps(self, offsets: Mapping[TopicPartition, int]) -> bool:
+        """Return whether any later offset has no record, as that of a removed tombstone has not."""
+        with self._consumer() as consumer:
             for tp, end in consumer.end_offsets(list(offsets)).items():
                 consumer.assign([tp])
                 consumer.seek(tp, offsets[tp])

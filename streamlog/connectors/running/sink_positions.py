@@ -18,13 +18,11 @@ A mirror compares checksums of records instead (`mirror_marks.py`). They would n
 users' sinks store exactly one offset per partition.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -39,12 +37,10 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.services.timelines import Timelines
-    from streamlog.connectors.running.sink import Sink
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.services.timelines import Timelines
+lazy from streamlog.connectors.running.sink import Sink
 
 MARK: Final = "streamlog.offered="
 """The prefix of the mark in a commit's metadata."""
@@ -189,8 +185,12 @@ class SinkPositions:
         consumer: Consumer,
         partitions: list[TopicPartition],
         commits: Mapping[TopicPartition, OffsetAndMetadata],
+        check_rewind: Callable[[str], object],
     ) -> None:
-        """Seek to the loaded positions, after correcting them for resets and restores."""
+        """Seek to the loaded positions, after correcting them for resets and restores.
+
+        `check_rewind` is called with each topic that the target is ahead of. It may raise, and nothing is stored then.
+        """
         self._assignments += 1
         marks = self._marks(partitions, commits)
         firsts = consumer.beginning_offsets(partitions)
@@ -220,6 +220,8 @@ class SinkPositions:
             self._commits[tp] = _Commit(place, offset, mark)
             if state is not Recovery.NEW or commit is not None:
                 consumer.seek(tp, offset)
+        for topic in sorted({tp.topic for tp in rewound}):
+            check_rewind(topic)
         if rewound:
             self._warn(rewound)
         if branches:

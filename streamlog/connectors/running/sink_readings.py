@@ -4,28 +4,31 @@ A description changes the keys that a sink writes, as from eight bytes to `42`. 
 store each key twice. So it chooses before its first record, and keeps that choice through resets. The topic of
 `flow_registry` has the choice, unless it was to use no description:
 
-    reading:CONNECTOR:TOPIC    the description as JSON
+    reading:CONNECTOR:TOPIC    the `Reading` as JSON
 
 The parts that were known then follow the topic's later descriptions, such as a class's new fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.declarations.descriptions import TIMEOUT_MS, description_of
 from streamlog.client.services.flow_registry import end_offset, latest_values, write_values
+from streamlog.client.services.sql_exports import sql_export
 from streamlog.connectors.running.key_forms import forms_key
 from streamlog.errors import AuthorizationError
 from streamlog.values.descriptions import Description
+lazy from streamlog.client.cluster.cluster import Cluster
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+
+class Reading(Description, frozen=True, omit_defaults=True):
+    """A description as a sink has chosen it."""
+
+    has_group_columns: bool = False
+    """Whether the rows of a view get its grouping columns. The targets that 0.5.0 has begun lack them."""
 
 
 class SinkReadings:
@@ -34,14 +37,14 @@ class SinkReadings:
     def __init__(self, cluster: Cluster, connector: str, has_started: Callable[[str], bool]) -> None:
         """Create the readings. `has_started` returns whether the sink has a position in a topic."""
         self._cluster, self._connector, self._has_started = cluster, connector, has_started
-        self._chosen: dict[str, Description | None] = {}
+        self._chosen: dict[str, Reading | None] = {}
         self._flow_end = -1
 
     def start(self, topics: Iterable[str]) -> None:
         """Choose for the described topics. A source may still describe the others before their first record."""
         self._chosen = {topic: chosen for topic in topics if (chosen := self._choose(topic))}
 
-    def current(self, topics: Iterable[str]) -> dict[str, Description]:
+    def current(self, topics: Iterable[str]) -> Mapping[str, Description]:
         """Return the descriptions for a batch that has just been polled from these topics."""
         self._chosen |= {topic: self._choose(topic) for topic in topics if topic not in self._chosen}
         described = {topic: chosen for topic, chosen in self._chosen.items() if chosen}
@@ -51,14 +54,23 @@ class SinkReadings:
             self._flow_end = end
         return described
 
-    def _choose(self, topic: str) -> Description | None:
+    def has_group_columns(self, topic: str) -> bool:
+        """Return whether a view's rows get its grouping columns, after `current` was called for its topic."""
+        return (chosen := self._chosen.get(topic)) is not None and chosen.has_group_columns
+
+    def _choose(self, topic: str) -> Reading | None:
         self._flow_end = -1
         has_started = self._has_started(topic)  # first, as another worker stores its choice before a position
         key = _key(self._connector, topic)
         if stored := _stored(self._cluster).get(key):
-            return msgspec.json.decode(stored, type=Description)
-        if has_started or (description := description_of(self._cluster, topic)) is None:
+            return msgspec.json.decode(stored, type=Reading)
+        if has_started:
             return None
+        found = description_of(self._cluster, topic)
+        # A view has no description if its topic is older than its query, or than descriptions.
+        if found is None and not ((sql := sql_export(self._cluster, [topic])) and sql.view_keys(topic)):
+            return None
+        description = Reading(**msgspec.structs.asdict(found or Description()), has_group_columns=True)
         try:
             write_values(self._cluster, {key: msgspec.json.encode(description)}, TIMEOUT_MS)
         except AuthorizationError as error:
@@ -69,7 +81,7 @@ class SinkReadings:
             return None
         return description
 
-    def _updated(self, topic: str, chosen: Description) -> Description:
+    def _updated(self, topic: str, chosen: Reading) -> Reading:
         latest = description_of(self._cluster, topic) or Description()
         # Keys keep their form even if the topic's writers no longer agree on it.
         key = chosen.key and (latest.key or chosen.key)

@@ -1,16 +1,14 @@
 """The interface between a source connector and its source, and the adapter for users' functions and objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol
 
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.positions import Position
-from streamlog.record import Record
+from streamlog.record import NO_TIMESTAMP, Record
 
-Batch = tuple[list[Record], Position]
-SourceFunction = Callable[[Any], Iterable[Batch]]
+type Batch = tuple[list[Record], Position]
+type SourceFunction = Callable[[Any], Iterable[Batch]]
 
 
 class Deletions(list[Record]):
@@ -44,6 +42,8 @@ class Source:
     """Whether the connector converts the rows for a declared topic. Otherwise the source is responsible."""
     has_cells = False
     """Whether the fields of the rows are text, as in a CSV file."""
+    awaits_first_rows = False
+    """Whether its first rows are an import even if it had none at first. Otherwise they have been added since."""
     reporter: LocatesRecords | None = None
     """The object that names the origin of a rejected record, if that is known."""
     destination: Destination | None = None
@@ -56,6 +56,10 @@ class Source:
     def attach(self, destination: Destination) -> None:
         """Prepare to write to a connector's topics. This precedes each call."""
         self.destination = destination
+
+    def is_import(self, records: list[Record]) -> bool:
+        """Return whether a batch can be part of a first import, whose rows existed before they were read."""
+        return records[0].timestamp == NO_TIMESTAMP
 
     def expects_more(self) -> bool:
         """Return whether a run that stops at the end should poll again, although the last batch was empty."""
@@ -92,6 +96,9 @@ class CustomSource(Source):
     def __call__(self, position: Any) -> Iterable[Batch]:
         batches: Iterable[Batch] = self._function(position)
         return batches
+
+    def is_import(self, records: list[Record]) -> bool:
+        return False
 
     def attach(self, destination: Destination) -> None:
         destination.is_transformed = True

@@ -8,11 +8,9 @@ polled again after a short delay, unless the connector was asked to stop at the 
 See `source_tasks.py` for partitioned sources, which consist of several such functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import Connector
@@ -20,10 +18,8 @@ from streamlog.connectors.running.positions import Position, Positions
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES, RequestRetries
 from streamlog.connectors.running.source import SourceFunction, as_source
 from streamlog.connectors.running.source_part import SourcePart
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.running.options import Options
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.running.options import Options
 
 POLL_MS: Final = 100
 """The minimum delay after an empty poll. It grows so that slow polls take at most a tenth of the time.
@@ -114,6 +110,8 @@ class SourceConnector(Connector):
                     has_records = has_records or count > 0
             if parts and not has_records:
                 is_waiting = is_last_poll and source.expects_more()
+                for part in () if is_waiting else parts:
+                    part.on_caught_up()
                 if is_last_poll and not is_waiting:
                     source.report_unread()
                     return

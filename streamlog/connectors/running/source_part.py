@@ -7,29 +7,24 @@
 Invariant: the position is read after fencing, so a worker that was presumed dead cannot write afterward.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
 
 from msgspec.structs import replace
 
 from streamlog.client.handles import Handle, formats_of, name_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.client.services.internals import internal_producer, is_remote
-from streamlog.client.services.record_sizes import any_size
-from streamlog.client.topics.topic_records import TopicRecords
 from streamlog.connectors.running.destination import TABLE_TOPIC, Destination, create_topic
+from streamlog.connectors.running.first_imports import FirstImports
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
 from streamlog.connectors.running.source import Batch, Deletions, Source, SourceFunction, as_source
 from streamlog.errors import RecordTooLargeError, SerializationError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.services.record_sizes import any_size
+lazy from streamlog.client.topics.topic_records import TopicRecords
 
 PREFIX: Final = "connect-"
 """The prefix of transactional IDs. A new connector fences any earlier one with the same name."""
@@ -64,6 +59,9 @@ class SourcePart:
         self._reporter = self.source.reporter
         self._refusals = refusals
         self._positions = Positions(cluster, name, topic, is_built_in=isinstance(source, Source))
+        self._first_imports = FirstImports(cluster, name)
+        self._is_first_pass = False
+        """Whether the source has started without a position, and has had more to copy ever since."""
         self._batches: Iterator[Batch] | None = None
         self._originals: dict[int, Record] = {}
         """The source's record for each transformed record of the current batch, by `id`."""
@@ -85,6 +83,7 @@ class SourcePart:
     def start(self) -> None:
         """Read the stored position and pass it to the source."""
         position = self._read_position()
+        self._is_first_pass |= position is None
         identity = self._positions.identity
         destination = Destination(
             self._cluster,
@@ -136,9 +135,15 @@ class SourcePart:
         assert self._batches is not None
         batch = next(self._batches, None)
         if batch is None:
+            self.on_caught_up()
             return None
         self.write(*batch)
         return len(batch[0])
+
+    def on_caught_up(self) -> None:
+        """Note that the source has nothing more to copy for now."""
+        self._is_first_pass = False
+        self._first_imports.finish()
 
     def write(self, records: list[Record], position: Position | None) -> None:
         """Write records and store the position in one transaction."""
@@ -166,6 +171,7 @@ class SourcePart:
         if not (records or refused or changes):
             self._positions.stored(position)
             return
+        imported = self._imported_topics(records)
         rejected = self._oversized(records)
         records = _without(records, rejected)
         try:
@@ -177,6 +183,21 @@ class SourcePart:
             self._commit(_without(records, rejected), refused, rejected, changes)
         self._positions.stored(position)
         self._refusals.count += len(refused) + len(rejected)
+        self._first_imports.after_write(imported)
+
+    def _imported_topics(self, records: list[Record]) -> set[str]:
+        """Return the topics for which a batch can be part of the first import. Any other batch ends those."""
+        if not records:
+            return set()
+        if not self.source.is_import(records):
+            self._first_imports.finish()
+            return set()
+        topics = {record.topic for record in records} if self.source.names_topics else {self._topic}
+        for topic in topics if self.source.names_topics else ():
+            create_topic(self._cluster, topic, self.source.topic_config)
+        for topic in topics:
+            self._first_imports.before_write(topic, self._is_first_pass or self.source.awaits_first_rows)
+        return topics
 
     def _deletions(self, records: list[Record]) -> list[Record]:
         """Let the user's functions drop or rewrite tombstones, but keep the keys that they have already changed.

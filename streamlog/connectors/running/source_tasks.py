@@ -11,10 +11,8 @@ Invariant: a partition has only one reader. When it is reassigned, the new owner
 then ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.handles import Handle, name_of
 from streamlog.client.services.derived_topics import DerivedTopics
@@ -31,12 +29,10 @@ from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_part import PREFIX, SourcePart
 from streamlog.errors import CommitFailedError
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import ConsumerGroup
-    from streamlog.connectors.running.options import Options
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import ConsumerGroup
+lazy from streamlog.connectors.running.options import Options
 
 POLL_SECONDS: Final = 0.25
 PARTITIONS_CHECK_MS: Final = 60_000

@@ -5,20 +5,15 @@ Without the lock, the workers of a source would fence each other, and those of a
 file.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
 
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.services.locks import NamedLock, named_lock
 from streamlog.connectors.running.requests import ask_workers
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import INFO, WARNING, Logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 POLL_MS: Final = 50
 RUNNER_CHECK_MS: Final = 5_000

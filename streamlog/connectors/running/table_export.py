@@ -11,13 +11,11 @@ fewer rows before that position has lost some.
 With `append=True`, the files get the history instead, in which the field `_op` marks each change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -25,18 +23,16 @@ from streamlog.client.services.derived_topics import readable_config
 from streamlog.connectors.running.key_index import Entry, KeyIndex, entry_for
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.replaced_rows import has_keys
-from streamlog.connectors.running.schema_headers import OPERATION
+from streamlog.connectors.running.schema_headers import DELETED_GROUP, OPERATION
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError
 from streamlog.files.change_headers import is_change, is_truncation, replaces_rows, table_of
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Record, TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.connectors.running.sink import Sink
-    from streamlog.connectors.running.sink_history import SinkHistory
-    from streamlog.connectors.running.sink_positions import SinkPositions
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.connectors.running.sink import Sink
+lazy from streamlog.connectors.running.sink_history import SinkHistory
+lazy from streamlog.connectors.running.sink_positions import SinkPositions
 
 INSERT, UPDATE, DELETE, TRUNCATE = "insert", "update", "delete", "truncate"
 _EXPIRED: Final = "retention has removed some of the exported rows from the topic"
@@ -192,11 +188,12 @@ class TableExport:
         return changes
 
     def _marked(self, record: Record, operation: str) -> Record:
-        """Add the field `_op`. In a text format, a deletion also gets the fields of its key.
+        """Add the field `_op`. In a text format, a deletion also gets the fields of its key, as a view's always does.
 
         A record that is no JSON object keeps filling the columns that the target has for its headers, such as `__op`.
         """
         content = record.key if record.value is None and self._sink.reads == "json" else record.value
+        content = dict(record.headers).get(DELETED_GROUP) or content
         fields: dict[str, object] = {}
         if self._sink.reads == "columns" and record.headers and not (content or b"").startswith(b"{"):
             columns = self._sink.column_kinds(record).keys() - {OPERATION}

@@ -10,27 +10,25 @@ Invariants:
 Sources: urllib3 2; RFC 9110 (status codes, redirects).
 """
 
-from __future__ import annotations
-
-import gzip
 import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
-from urllib.parse import urljoin
+lazy import gzip
+lazy from urllib.parse import urljoin
 
 import msgspec
 
 from streamlog.connectors.running.connector import IS_STOPPING
-from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.sink import Sink
-from streamlog.connectors.servers.http_headers import media_type, retry_after_ms, validated
-from streamlog.connectors.servers.http_urls import parse_url, proxy_for
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
 from streamlog.runtime import ThreadTask
 from streamlog.runtime.clock import SystemClock
 from streamlog.version import VERSION
+lazy from streamlog.connectors.running.extras import library
+lazy from streamlog.connectors.servers.http_headers import media_type, retry_after_ms, validated
+lazy from streamlog.connectors.servers.http_urls import parse_url, proxy_for
 
 CONNECT_SECONDS: Final = 10
 READ_SECONDS: Final = 60

@@ -3,8 +3,6 @@
 Sources: RFC 9110 (Retry-After, dates, Content-Type); RFC 8288 (Link); GitHub's REST API (X-RateLimit-*).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """What the fields around a JSON list say about its other pages, and the requests for those. This module does no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from difflib import SequenceMatcher

@@ -25,8 +25,6 @@ Sources: RFC 9110 (conditional requests); RFC 8288 (Link: <...>; rel="next").
 Not implemented: responses that are neither JSON nor JSON Lines.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping
@@ -44,8 +42,13 @@ from streamlog.connectors.old_positions import VERSION, VERSION_FIELD, has_writt
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES
 from streamlog.connectors.running.source import Batch, Source
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
-from streamlog.connectors.servers.http_headers import media_type, next_link
-from streamlog.connectors.servers.http_pages import (
+from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.csv_options import check_encoding
+from streamlog.files.json_paths import elements_of, json_at, scalars_outside, summary
+from streamlog.record import Record
+from streamlog.runtime.clock import SystemClock
+lazy from streamlog.connectors.servers.http_headers import media_type, next_link
+lazy from streamlog.connectors.servers.http_pages import (
     Envelope,
     continuation,
     is_same,
@@ -54,13 +57,9 @@ from streamlog.connectors.servers.http_pages import (
     reported_error,
     with_parameters,
 )
-from streamlog.connectors.servers.item_ids import ItemIds, digest_of
-from streamlog.connectors.servers.seen_items import SeenItems, digest
-from streamlog.errors import ConfigError, ConnectorError
-from streamlog.files.csv_options import check_encoding
-from streamlog.files.json_paths import elements_of, json_at, summary
-from streamlog.record import Record
-from streamlog.runtime.clock import SystemClock
+lazy from streamlog.connectors.servers.item_ids import ItemIds, digest_of
+lazy from streamlog.connectors.servers.page_signs import sign_of_more
+lazy from streamlog.connectors.servers.seen_items import SeenItems, digest
 
 EMPTY_PAGES_MAX: Final = 100
 """The number of consecutive empty pages that ends a poll. Some servers link to a next page forever."""
@@ -84,8 +83,8 @@ PAST_END: Final = (400, 404, 416, 422)
 """The statuses with which servers reject the request for a page after the last one."""
 UNTYPED: Final = ("text/plain", "application/octet-stream")
 PAGING_ADVICE: Final = (
-    "name the query parameter with --page-parameter or --offset-parameter; in Python or a configuration file, "
-    'next_page= takes the path of a URL, cursor= that of a token, and next_page="" reads only the first page'
+    "name the query parameter with --page-parameter or --offset-parameter, or the path of the next URL with "
+    "--next-page; in Python or a configuration file, cursor= also takes the path of a token"
 )
 VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
 """The request header for each validator in the position."""
@@ -128,7 +127,8 @@ def http(
             and the topic is a table.
             Without it, `cursor` or `append`, a poll stops before it repeats an item of the previous one.
         next_page: The path to the next page's URL, such as `"links.next"`. Defaults to the `Link` header, or
-            with `items` to a common field such as `next`. `""` reads only the first page.
+            with `items` to a common field such as `next`. `""` reads only the first page, although the
+            response has signs of others.
         cursor: A mapping from a query parameter to the path of its next value, such as `{"after":
             "meta.cursor"}`, or `{"since_id": "-1.id"}` for the ID of the last item. Each poll resumes from
             the cursor. If the last page has none, it is a page token, and each poll reads all pages.
@@ -305,6 +305,8 @@ class HttpSource(Source):
         number = state.get("poll", 0) + 1
         appends = self._appends and not self._cursor
         has_numbers = self._page_parameter or self._offset_parameter
+        if not (has_numbers or self._cursor) and self._next_page is None:
+            self._check_is_only_page(first)
         for page in (
             self._numbered_pages(first) if has_numbers else self._linked_pages(self._client.target, first)
         ):
@@ -372,6 +374,20 @@ class HttpSource(Source):
         written = [any(_poll_digest(one, item) in seen for one in (number, number + 1)) for item in items]
         self._records(list(compress(items, written)))
         return [item for item, is_written in zip(items, written, strict=True) if not is_written]
+
+    def _check_is_only_page(self, page: _Page) -> None:
+        """Raise if the first response has nothing to follow, but has a sign of further pages."""
+        envelope, headers = self._envelope(page), page.response.headers
+        if page.content is None or next_link(headers) or any(envelope.links()) or envelope.token():
+            return
+        items = json_at(page.content, self._items) if self._items else None
+        fields = () if items is None else scalars_outside(page.content, items)
+        skipped = number_in(self._client.target, "offset") or 0
+        if name := sign_of_more(fields, headers, skipped + len(page.items)):
+            advice = f'{PAGING_ADVICE}. If the first page is enough, pass --next-page "" (next_page="")'
+            raise self._incomplete(
+                f"{name!r} suggests that there are more, but not how to request them", advice
+            )
 
     def _check_totals(self, first: _Page, page_count: int, item_count: int, totals: list[int]) -> None:
         """Raise if a poll has read less than the server states. The list may grow meanwhile, so the lowest counts."""

@@ -6,14 +6,13 @@
 Sources: RFC 7617 (Basic authentication); curl's manual (http_proxy, https_proxy, all_proxy, no_proxy).
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
+lazy from urllib.request import getproxies, proxy_bypass
 
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
@@ -63,8 +62,6 @@ def proxy_for(origin: str) -> Url | None:
     Raises:
         ConfigError: The proxy is not an HTTP proxy.
     """
-    from urllib.request import getproxies, proxy_bypass  # slow to import
-
     parts, proxies = urlsplit(origin), getproxies()
     proxy = proxies.get(parts.scheme) or proxies.get("all")
     host = str(parts.hostname)

@@ -5,10 +5,9 @@ item is described as a table, unless the server lists them together, as it does 
 
 `streamlog connect` names a connector after its URL, so `?since=DATE` starts a new one every day. Another query may
 also select other things that have the same IDs. A new connector therefore omits only the records that its topic
-already has, and writes an item that has changed.
+already has. An item that has changed replaces the earlier one in a table. In any other topic it would count twice, so a
+command that differs from an earlier one only in its query stops.
 """
-
-from __future__ import annotations
 
 import re
 from collections.abc import Iterable
@@ -23,7 +22,7 @@ from streamlog.connectors.old_positions import VERSION_FIELD
 from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.destination import Destination
 from streamlog.connectors.running.positions import stored_positions
-from streamlog.connectors.running.replaced_rows import is_table
+from streamlog.connectors.running.replaced_rows import has_row_keys
 from streamlog.connectors.running.row_descriptions import described_rows
 from streamlog.connectors.servers.http_pages import without_period
 from streamlog.connectors.servers.seen_items import SeenItems, digest
@@ -34,6 +33,8 @@ from streamlog.values.descriptions import REPEATED, Description
 
 LIST: Final = "list"
 """The field of a position that has a digest of the URL without its period."""
+ENDPOINT: Final = "endpoint"
+"""The field of a position that has a digest of the URL without its query."""
 _VERSIONS: Final = re.compile("updat|modif|chang|edit|version|revision|etag|status", re.IGNORECASE)
 """The names of fields that can only be meant as the version of an item."""
 
@@ -62,6 +63,8 @@ class ItemIds:
         self.in_topic: dict[bytes, list[str]] = {}
         """The digests of each key's values in the topic, after `read_topic`."""
         self._compares_values = True
+        self._ids_of_other_queries: set[tuple[bytes, str]] | None = None
+        """The key and the further ID fields of each record in the topic, if an item with these would count twice."""
 
     def open_topic(self, url: str, state: dict[str, Any], has_generated_name: bool) -> None:
         """Describe the topic, and read it if it may have items that this connector has not seen."""
@@ -70,18 +73,27 @@ class ItemIds:
         address, is_open_ended = without_period(url)
         state[LIST] = digest(address.encode())
         is_dated = has_generated_name and address != url
-        others = {
-            position.get(LIST)
+        state[ENDPOINT] = digest(url.partition("?")[0].encode())
+        positions = [
+            position
             for (writer, written), position in stored_positions(cluster).items()
             if written == topic and writer != name
-        }
+        ]
+        others = {position.get(LIST) for position in positions}
         if (self._paths[1:] or (is_dated and is_open_ended)) and not declaration_of(cluster, topic):
             self._rows = self._described((state[LIST], "items"))
             # The same list without a period.
             if others == {state[LIST]} and not descriptions_of(cluster, topic):
                 describe(cluster, topic, replace(self._rows, source=name))
         self._destination.describe(topic, self._rows)
-        if others and (is_dated or VERSION_FIELD not in state):
+        addresses = others | {position.get(ENDPOINT) for position in positions}
+        if (
+            has_generated_name
+            and addresses & {state[LIST], state[ENDPOINT]}
+            and not has_row_keys(cluster, topic)
+        ):
+            self._ids_of_other_queries = set()
+        if others and (is_dated or self._ids_of_other_queries is not None or VERSION_FIELD not in state):
             self.read_topic(is_own=False)
 
     def has_all_records(self) -> bool:
@@ -100,7 +112,9 @@ class ItemIds:
         for partition in cluster.topic(topic):
             for record in read_records(cluster, partition.topic_partition):
                 self.in_topic.setdefault(record.key, []).append(digest(record.value or b""))
-        if is_table(cluster, topic):
+                if self._ids_of_other_queries is not None:
+                    self._ids_of_other_queries.add(self._id_of(record))
+        if has_row_keys(cluster, topic):
             self.in_topic = {key: digests[-1:] for key, digests in self.in_topic.items()}
 
     def _described(self, location: tuple[str, str]) -> Description:
@@ -135,7 +149,28 @@ class ItemIds:
             record, version = Record(key=str(key).encode(), value=bytes(item)), digest_of(values)
             if self._is_new_version(record, version, on_page) if values[1:] else self._seen.add(version):
                 records.append(record)
-        return [record for record in records if not self._is_in_topic(record)]
+        records = [record for record in records if not self._is_in_topic(record)]
+        self._check_not_edited(records)
+        return records
+
+    def _id_of(self, record: Record) -> tuple[bytes, str]:
+        item = msgspec.Raw(record.value or b"")
+        return record.key, digest_of(json_at(item, path) for path in self._paths[1:])
+
+    def _check_not_edited(self, records: list[Record]) -> None:
+        """Raise if the topic has another version of an item, which the new one would not replace."""
+        for record in records if self._ids_of_other_queries else ():
+            if self._id_of(self._as_stored(record)) in (self._ids_of_other_queries or ()):
+                assert self._destination is not None
+                topic = self._destination.topic
+                step = f"`streamlog topics alter {topic} --config cleanup.policy=compact`"
+                if declaration_of(self._destination.cluster, topic):
+                    step = "table=True in its declaration"
+                raise ConnectorError(
+                    f"the item {record.key.decode()!r} differs from the one that a command with other query parameters "
+                    f"has copied to topic {topic!r}, so it would count twice. To replace it, make the topic a table "
+                    f"with {step}. To keep both, add --append"
+                )
 
     def _is_new_version(self, record: Record, version: str, on_page: set[str]) -> bool:
         key = digest(record.key)
@@ -172,13 +207,19 @@ class ItemIds:
         return [record for _, record in earlier if not self._is_in_topic(record)]
 
     def _is_in_topic(self, record: Record) -> bool:
-        if not self.in_topic or self._destination is None:
+        if not self.in_topic:
             return False
-        if declared := self._destination.declared_rows(self._destination.topic):
-            with suppress(SerializationError):  # the error policy decides when the record is written
-                record = declared.convert(record, False)
+        record = self._as_stored(record)
         digests = self.in_topic.get(record.key, ())
         return digest(record.value) in digests if self._compares_values else bool(digests)
+
+    def _as_stored(self, record: Record) -> Record:
+        """Return a record in the form of the topic's declaration."""
+        assert self._destination is not None
+        if declared := self._destination.declared_rows(self._destination.topic):
+            with suppress(SerializationError):  # the error policy decides when the record is written
+                return declared.convert(record, False)
+        return record
 
 
 def digest_of(values: Iterable[msgspec.Raw | None]) -> str:

@@ -21,30 +21,29 @@ Invariants:
 Source: the `_bulk` API of OpenSearch 3 and Elasticsearch 8, which returns results in document order.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC
 from itertools import chain, repeat
 from typing import Any, Final
-from urllib.parse import unquote
+lazy from urllib.parse import unquote
 
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.schema_headers import (
+from streamlog.connectors.running.sink import Repeated
+from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
+from streamlog.dates import datetime
+from streamlog.errors import ConnectorError
+from streamlog.files.column_types import types_of
+from streamlog.record import Headers, Record
+lazy from streamlog.connectors.running.schema_headers import (
     SCHEMA_HEADERS,
     key_schema,
     key_spellings,
     value_schema,
 )
-from streamlog.connectors.running.sink import Repeated
-from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
-from streamlog.errors import ConnectorError
-from streamlog.files.column_types import types_of
-from streamlog.record import Headers, Record
 
 BODY_BYTES_MAX: Final = 5_000_000
 """The request size limit. Servers accept 100 MB, but some hosted services accept only 10 MB."""

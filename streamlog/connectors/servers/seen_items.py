@@ -7,8 +7,6 @@ only the last field. For an ID of several fields, a digest has the form KEY:VERS
 version that was written last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, Final

@@ -19,8 +19,6 @@ request, so a retry repeats no other request.
 Sources: RFC 9110; the IETF draft for the Idempotency-Key header, as used by payment services.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from hashlib import blake2b

@@ -6,22 +6,18 @@ lines, topic:run                      a topic          lake/, s3://bucket/orders
 `OUTSIDE` lists the external endpoints, which are all those that are not topics.
 """
 
-from __future__ import annotations
-
 import os
 import re
+from annotationlib import Format
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from hashlib import blake2b
-from inspect import signature
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from inspect import Parameter, signature
+from typing import Any, Final, NamedTuple
 
-from streamlog.client.groups.consumer_group import RESET, committed_with_metadata
-from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import polled_table, query
 from streamlog.connectors.databases.sql_sink import sql
-from streamlog.connectors.databases.table_source import named_table, tables
 from streamlog.connectors.files.file_options import files
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.file_source import FileSource
@@ -30,7 +26,6 @@ from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
 from streamlog.connectors.running.positions import move_position, stored_positions
-from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.connectors.servers.http_source import HttpSource, http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
@@ -38,9 +33,11 @@ from streamlog.connectors.worker import Worker
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.errors.redacting import describe_error, without_passwords
 from streamlog.errors.wording import closest
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.groups.consumer_group import RESET, committed_with_metadata
+lazy from streamlog.connectors.databases.postgres_source import postgres
+lazy from streamlog.connectors.databases.table_source import named_table, tables
+lazy from streamlog.connectors.running.sink_positions import current_positions
 
 TOPIC: Final = "topic:"
 _SQLITE: Final = "sqlite:///"
@@ -371,7 +368,12 @@ def _factory(place: str, is_source: bool) -> Callable[..., Any]:
 
 def takes(place: str, option: str, is_source: bool = False) -> bool:
     """Return whether the sink or source for an endpoint accepts `option`. Raise `ConfigError` if there is none."""
-    return topic_of(place) is None and option in signature(_factory(place, is_source)).parameters
+    return topic_of(place) is None and option in _parameters(_factory(place, is_source))
+
+
+def _parameters(factory: Callable[..., Any]) -> Mapping[str, Parameter]:
+    """Return a factory's parameters. Their annotations are strings, because evaluating one may import an extra."""
+    return signature(factory, annotation_format=Format.STRING).parameters
 
 
 def _split_options(
@@ -381,7 +383,7 @@ def _split_options(
 
     Raise `ConfigError` for an option that belongs to neither.
     """
-    parameters = signature(factory).parameters
+    parameters = _parameters(factory)
     own_names = [*parameters][1:]  # the first parameter is the endpoint
     for option in options:
         if option not in own_names and option not in Options.__struct_fields__:

@@ -11,8 +11,6 @@ Based on the documentation of Apache Kafka (FileStream), and of Confluent and Ai
 OpenSearch, S3, HTTP).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
@@ -27,7 +25,7 @@ from streamlog.errors.wording import closest
 from streamlog.files import local_path
 from streamlog.record import Record
 
-Config = Mapping[str, str]
+type Config = Mapping[str, str]
 
 
 class Kind(NamedTuple):
@@ -108,7 +106,7 @@ def _split(text: str) -> list[str]:
 
 def _file_source(name: str, config: Config) -> list[Step]:
     path = os.path.abspath(local_path(_required(name, config, "file"), "file"))
-    return [Step(name, path, TOPIC + _required(name, config, "topic"), {})]
+    return [Step(name, path, TOPIC + _required(name, config, "topic"), {"format": "text"})]
 
 
 def _file_sink(name: str, config: Config) -> list[Step]:

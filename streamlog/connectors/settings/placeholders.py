@@ -9,8 +9,6 @@ Every resolved value is treated as a secret. Status output, logs and errors show
 Modeled on Kafka's EnvVarConfigProvider, FileConfigProvider and DirectoryConfigProvider.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any, Final

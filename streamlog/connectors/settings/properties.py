@@ -6,8 +6,6 @@ r"""Parse Java properties files, which Kafka Connect uses for connector configur
 A trailing backslash continues the line. The format is that of `java.util.Properties.load`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

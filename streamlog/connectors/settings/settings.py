@@ -5,8 +5,6 @@ from = "logs/*.log"                                         "file": "app.log", "
 to = "lines"                    name=logs    connector.class=FileStreamSource    ...    (NAME.properties)
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

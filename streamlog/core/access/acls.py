@@ -10,8 +10,6 @@ Sources: Kafka AclControlManager, AclApis, ResourcePatternFilter, AccessControlE
 (prefixes).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Final

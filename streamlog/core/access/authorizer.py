@@ -19,8 +19,6 @@ Not implemented: Kafka's exception that `*` does not cover groups and transactio
 an asterisk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -22,8 +22,6 @@ ClientQuotaControlManager.
 Not implemented: controller_mutation_rate (KIP-599), connection_creation_rate (KIP-612).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -40,7 +38,7 @@ LIMITS: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE)
 LIMIT_MAX: Final = (1 << 63) - 1
 DEFAULT: Final = ""
 
-Quotas = Mapping[tuple[str | None, str | None], Mapping[str, float]]
+type Quotas = Mapping[tuple[str | None, str | None], Mapping[str, float]]
 """The limits for each (user, client id), as stored in the cluster image."""
 
 

@@ -6,8 +6,6 @@ records. Listeners use them to authenticate users.
 Sources: KIP-554; Kafka ScramControlManager, ScramImage.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final

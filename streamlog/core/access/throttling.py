@@ -17,8 +17,6 @@ muted); Kafka ClientQuotaManager, ClientRequestQuotaManager, Rate, SampledStat (
 `quota.window.size.seconds` 1).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -22,8 +22,6 @@ the response cannot be lost.
 Not implemented: unregistering a broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
@@ -50,6 +48,7 @@ from streamlog.core.cluster.partition_changes import (
     without,
 )
 from streamlog.errors import BrokerIdNotRegisteredError, InvalidRequestError, StaleBrokerEpochError
+lazy from streamlog.core.cluster.reassignment import raise_internal_factors
 
 
 class Shutdown(msgspec.Struct, frozen=True):
@@ -148,8 +147,6 @@ def add_broker(
 
     Internal topics with fewer than three replicas get a replica on the new broker.
     """
-    from streamlog.core.cluster.reassignment import raise_internal_factors
-
     broker_id = max(image.brokers, default=-1) + 1
     return [
         *register(image, broker_id, incarnation, rules),

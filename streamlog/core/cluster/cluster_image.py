@@ -30,7 +30,7 @@ Not implemented: racks, directories.
 # to each start.
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Union
+from typing import Any, Final, Union
 
 import msgspec
 
@@ -45,9 +45,7 @@ from streamlog.core.cluster.access_records import (
     fold_quotas,
 )
 from streamlog.errors import UnknownTopicOrPartitionError
-
-if TYPE_CHECKING:
-    from streamlog.config import ClusterConfig
+lazy from streamlog.config import ClusterConfig
 
 FIRST_LOG_ID: Final = 16
 """The first log id for partitions. Lower ids are reserved for values that apply to the whole store."""
@@ -74,6 +72,11 @@ FLOW_TOPIC: Final = "_streamlog_flow"
 
 # -- parts of the image --------------------------------------------------------------------------------------
 # These structs are stored in records, so add new fields only at the end and with a default.
+
+
+def is_own_topic(name: str) -> bool:
+    """Return whether a topic is one of the hidden ones that Kafka does not have. The metrics' totals omit them."""
+    return name == FLOW_TOPIC or name.startswith(SCHEDULE_PREFIX)
 
 
 class BrokerImage(msgspec.Struct, frozen=True, array_like=True):
@@ -190,7 +193,7 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_hidden(self) -> bool:
         """Whether lists of topics and subscription patterns leave the topic out."""
-        return self.internal or self.name == FLOW_TOPIC or self.name.startswith(SCHEDULE_PREFIX)
+        return self.internal or is_own_topic(self.name)
 
 
 # -- metadata records ----------------------------------------------------------------------------------------

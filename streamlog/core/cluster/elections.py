@@ -10,8 +10,6 @@ elections ignore the topic's option). The per-broker imbalance follows the pre-K
 KRaft does not use `leader.imbalance.per.broker.percentage`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from streamlog.core.cluster.cluster_image import NO_LEADER, ClusterImage, PartitionImage

@@ -15,8 +15,6 @@ epochs); Kafka `ReplicationControlManager.alterPartition` and `validateAlterPart
 precedence is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -11,7 +11,7 @@ Invariants:
  1. A lease expires only after the monitor has observed a full session timeout without a renewal. If a check
     comes later than `check_interval_ms` after the previous one, the extra time does not count. A monitor that
     was paused (debugger, suspended laptop, starved thread) therefore extends the sessions instead of fencing
-    every broker. The exception is a broker in `silent`.
+    every broker.
  2. A broken connection (`drop`) ends a lease immediately. `expired` keeps reporting a lease until it is
     renewed (it is level-triggered), so a new controller finds the brokers that its predecessor had not yet
     fenced.
@@ -23,15 +23,13 @@ Sources: Kafka `BrokerHeartbeatManager`, `BrokerHeartbeatTracker`; `broker.sessi
 machine, so it is not paused together with the brokers.
 """
 
-from __future__ import annotations
-
 _BROKEN_MS = -1
 
 
 class LeaseTable:
     """The expiry time of each broker's lease, on the monitor's clock."""
 
-    __slots__ = ("_ends_ms", "_checked_ms", "check_interval_ms", "session_timeout_ms", "silent")
+    __slots__ = ("_ends_ms", "_checked_ms", "check_interval_ms", "session_timeout_ms")
 
     def __init__(self, session_timeout_ms: int, check_interval_ms: int) -> None:
         """Create a table that is checked every `check_interval_ms`, typically the heartbeat interval."""
@@ -40,8 +38,6 @@ class LeaseTable:
         self.check_interval_ms = check_interval_ms
         self._ends_ms: dict[int, int] = {}
         self._checked_ms: int | None = None
-        self.silent: set[int] = set()
-        """The brokers that are known to have been unable to renew, so that a late check is no excuse."""
 
     def __repr__(self) -> str:
         return f"LeaseTable({self._ends_ms}, checked_ms={self._checked_ms})"
@@ -53,7 +49,6 @@ class LeaseTable:
         if self._checked_ms is None:
             self._checked_ms = now_ms
         self._ends_ms[broker_id] = now_ms + self.session_timeout_ms
-        self.silent.discard(broker_id)
 
     def drop(self, broker_id: int) -> None:
         """End a broker's lease immediately, because its connection broke."""
@@ -76,10 +71,10 @@ class LeaseTable:
         live = self.live(now_ms)
         return broker_id in live and (controller_id == broker_id or controller_id not in live)
 
-    def set_silent(self, broker_ids: set[int], now_ms: int) -> None:
-        """Count all time from now on against these brokers, until they renew their leases."""
-        self._check(now_ms)
-        self.silent = broker_ids
+    def shorten(self, broker_id: int, by_ms: int) -> None:
+        """Count time that the monitor has not observed against a broker that was unable to renew."""
+        if broker_id in self._ends_ms:
+            self._ends_ms[broker_id] -= by_ms
 
     def _check(self, now_ms: int) -> None:
         checked_ms = self._checked_ms
@@ -90,7 +85,5 @@ class LeaseTable:
         if late_ms <= 0:
             return
         for broker_id, end_ms in self._ends_ms.items():
-            if broker_id in self.silent:
-                continue
             # An expired lease stays expired, because it is extended by less than the elapsed time.
             self._ends_ms[broker_id] = min(end_ms + late_ms, now_ms + self.session_timeout_ms)

@@ -21,8 +21,6 @@ Sources: Kafka `PartitionChangeBuilder`, `PartitionReassignmentReplicas`; KIP-96
 The leader epoch is not incremented when the ISR shrinks (KAFKA-15021).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from enum import Enum
 from typing import Final
@@ -43,7 +41,7 @@ from streamlog.errors import StreamlogError
 
 CHANGES_PER_RECORD_MAX: Final = 10_000
 
-IsActive = Callable[[int], bool]
+type IsActive = Callable[[int], bool]
 
 
 def by_override(topic: TopicImage) -> bool:

@@ -20,8 +20,6 @@ Not implemented: throttles. Forbidding a change of the replication factor (KIP-8
 `wire.handlers.administration`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Those formats store an empty ISR with one member. A last known leader shows that the ISR is empty.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from streamlog.core.cluster.cluster_image import (

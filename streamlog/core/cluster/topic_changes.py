@@ -17,8 +17,6 @@ Sources: Kafka `ReplicationControlManager.createTopics`, `createPartitions`, `To
 Not implemented: racks, mutation quotas, create-topic policies.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

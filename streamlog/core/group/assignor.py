@@ -39,8 +39,6 @@ KIP-341, KIP-429.
 Not implemented: rack awareness (KIP-881). Racks are passed along but not used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final
@@ -56,10 +54,10 @@ from streamlog.core.group.consumer_protocol import (
 )
 from streamlog.record import TopicPartition
 
-Assignments = dict[str, list[TopicPartition]]
+type Assignments = dict[str, list[TopicPartition]]
 """The partitions assigned to each member id. Every member has an entry."""
 
-AssignFunction = Callable[[Mapping[str, int], Mapping[str, Subscription]], Assignments]
+type AssignFunction = Callable[[Mapping[str, int], Mapping[str, Subscription]], Assignments]
 
 
 class RebalanceProtocol(Enum):

@@ -10,11 +10,9 @@ Sources: Kafka TargetAssignmentBuilder, CurrentAssignmentBuilder.
 Not implemented: custom assignors, and a minimum interval between assignments.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,11 +20,9 @@ from streamlog.core.group.assignor import assign_range, assign_sticky
 from streamlog.core.group.consumer_members import ConsumerMember, PartitionId, TargetMetadata
 from streamlog.core.group.consumer_protocol import Subscription
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.group.group_events import Owned
-    from streamlog.core.group.group_state import GroupState
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.group.group_events import Owned
+lazy from streamlog.core.group.group_state import GroupState
 
 SERVER_ASSIGNORS: Final = {"uniform": assign_sticky, "range": assign_range}
 

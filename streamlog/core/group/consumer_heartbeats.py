@@ -9,8 +9,6 @@ Source: Kafka GroupMetadataManager.consumerGroupHeartbeat.
 Not implemented: members of both protocols in one group. Only an empty group changes its protocol.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

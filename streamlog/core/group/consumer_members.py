@@ -6,8 +6,6 @@ needs a default.
 Sources: Kafka ConsumerGroupMember, ConsumerGroup; KIP-1251 (assignment epochs).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

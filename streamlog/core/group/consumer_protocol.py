@@ -18,8 +18,6 @@ Sources: ConsumerProtocolSubscription.json, ConsumerProtocolAssignment.json, Sti
 data); KIP-429 (owned partitions), KIP-792 (generation), KIP-881 (rack).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

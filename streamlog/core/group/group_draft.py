@@ -14,8 +14,6 @@ Invariants:
 Sources: Kafka GroupMetadataManager (classic groups), which spreads this logic over callbacks and timers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

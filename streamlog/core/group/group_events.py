@@ -11,21 +11,15 @@ ConsumerGroupHeartbeatRequest.json and their responses.
 Not implemented: the `reason` field (KIP-800).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+lazy from collections.abc import Mapping
 
 import msgspec
 
 from streamlog.errors import StreamlogError
 from streamlog.record import OffsetAndMetadata, TopicPartition
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.core.cluster.cluster_image import TopicImage
-    from streamlog.core.group.consumer_members import PartitionId
-    from streamlog.core.transaction.producer_state import ProducerState
+lazy from streamlog.core.cluster.cluster_image import TopicImage
+lazy from streamlog.core.group.consumer_members import PartitionId
+lazy from streamlog.core.transaction.producer_state import ProducerState
 
 type Owned = frozenset[tuple[str, int]]
 """The partitions that a member reports as its own, as (topic id, partition number) pairs."""
@@ -103,7 +97,7 @@ class ConsumerGroupHeartbeat(msgspec.Struct, frozen=True, kw_only=True):
     matched_topics: tuple[str, ...] | None = None
     """The sorted topics that currently match the member's pattern."""
     owned: Owned | None = None
-    topics: Mapping[str, TopicImage] = {}
+    topics: "Mapping[str, TopicImage]" = {}
     """The cluster's topics, which the host fills in."""
 
     @property
@@ -152,7 +146,7 @@ class TxnOffsetCommit(OffsetCommit, frozen=True, kw_only=True):
     producer_epoch: int
     keeps_epoch: bool = False
     """Whether the client predates KIP-890 and so uses the same epoch for all of its transactions."""
-    verified: ProducerState | None = None
+    verified: "ProducerState | None" = None
     """The producer's state in the group's `__consumer_offsets` partition. Used only with `keeps_epoch`.
 
     It is read before the transaction coordinator is queried, so that `check_verified` can detect that the
@@ -266,7 +260,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
 class ConsumerGroupHeartbeatReply(msgspec.Struct, frozen=True):
     member_epoch: int
     heartbeat_interval_ms: int = 0
-    assignment: tuple[PartitionId, ...] | None = None
+    assignment: "tuple[PartitionId, ...] | None" = None
     """The partitions that the member may read, or None if they have not changed."""
 
 

@@ -25,8 +25,6 @@ A machine does not delete itself: its host, the coordinator, drops
 one that is Dead or `is_vacant`, and creates a new one on demand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, assert_never
 

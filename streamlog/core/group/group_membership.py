@@ -15,8 +15,6 @@ timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-389 (group.max.
 (MEMBER_ID_REQUIRED), KIP-814 (static leader need not assign).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from streamlog.config.option_rules import NAME_BYTES_MAX

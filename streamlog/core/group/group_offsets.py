@@ -12,8 +12,6 @@ when the group becomes empty).
 Not implemented: per-commit retention times (OffsetCommit v2-v4).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Mapping
 
@@ -53,7 +51,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
-Offsets = Mapping[TopicPartition, CommittedOffset]
+type Offsets = Mapping[TopicPartition, CommittedOffset]
 
 
 def commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -> None:

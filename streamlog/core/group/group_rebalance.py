@@ -15,8 +15,6 @@ Sources: Kafka GroupMetadataManager.prepareRebalance, completeClassicGroupJoin, 
 tryCompleteInitialRebalanceElseSchedule; KIP-62 (rebalance timeout), KIP-134 (initial delay).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

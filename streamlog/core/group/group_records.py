@@ -42,8 +42,6 @@ Not implemented: GroupMetadataValue v4 (flexible), and Kafka's records with key 
 unknown key version, `decode_key` returns None and the caller skips the record.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import Final
@@ -51,10 +49,10 @@ from typing import Final
 import msgspec
 
 from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
-from streamlog.core.kafka_types import TypesReader, TypesWriter
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.record import TopicPartition
+lazy from streamlog.core.kafka_types import TypesReader, TypesWriter
 
 OFFSET_COMMIT_KEY_VERSION: Final = 1
 GROUP_METADATA_KEY_VERSION: Final = 2

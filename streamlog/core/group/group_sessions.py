@@ -11,8 +11,6 @@ coordinator calls `GroupMachine.on_deadline` when the earliest session expires.
 Sources: Kafka GroupMetadataManager.classicGroupHeartbeat, expireClassicGroupMemberHeartbeat.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from streamlog.core.group.group_draft import GroupDraft

@@ -36,15 +36,16 @@ Sources: Kafka ClassicGroup, ClassicGroupState, ClassicGroupMember; KIP-62 (reba
 (static members).
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 
 import msgspec
 
 from streamlog.core.group.consumer_members import STATIC_LEAVE_EPOCH, ConsumerMember, TargetMetadata
-from streamlog.core.group.consumer_protocol import (
+from streamlog.core.group.group_records import NO_TIMESTAMP, StoredGroup, StoredMember, incarnation_of
+from streamlog.errors import CorruptRecordError
+from streamlog.record import TopicPartition
+lazy from streamlog.core.group.consumer_protocol import (
     Assignment,
     Subscription,
     decode_assignment,
@@ -52,9 +53,6 @@ from streamlog.core.group.consumer_protocol import (
     encode_subscription,
     subscribed_topics,
 )
-from streamlog.core.group.group_records import NO_TIMESTAMP, StoredGroup, StoredMember, incarnation_of
-from streamlog.errors import CorruptRecordError
-from streamlog.record import TopicPartition
 
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 300_000
 """The timeout for a new member's parked join (Kafka: group.new.member.join.timeout.ms)."""

@@ -10,17 +10,12 @@ Invariant: only records of open transactions are held.
 Source: Kafka OffsetMetadataManager (openTransactions, replayEndTransactionMarker), KIP-447.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from streamlog.format.batch import ControlType
+lazy from streamlog.format.batch import Batch
 
-if TYPE_CHECKING:
-    from streamlog.format.batch import Batch
-
-Entry = tuple[bytes, "bytes | None"]
+type Entry = tuple[bytes, "bytes | None"]
 
 
 class HeldRecords:

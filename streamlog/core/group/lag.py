@@ -1,7 +1,5 @@
 """The lag of a consumer group. The API, the command line, the console, SQL and the metrics all compute it here."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 

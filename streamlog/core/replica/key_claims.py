@@ -5,12 +5,10 @@ and younger callers must wait. The oldest caller can always claim, so each succe
 order of updates, so they are neither stored nor replicated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-Ticket = tuple[int, int]
+type Ticket = tuple[int, int]
 """The time at which a call began, and a number that distinguishes it from others. The lower ticket goes first."""
 
 
@@ -53,7 +51,8 @@ class KeyClaims:
         self._claims = {other: claim for other, claim in self._claims.items() if now_ms < claim.until_ms}
         self._claims.update(dict.fromkeys(keys, _Claim(ticket, duration_ms, now_ms + duration_ms)))
 
-    def release(self, keys: Iterable[Hashable]) -> None:
-        """End the claims on keys that have been updated."""
+    def release(self, keys: Iterable[Hashable], ticket: Ticket) -> None:
+        """End a caller's claims on some keys."""
         for key in keys:
-            self._claims.pop(key, None)
+            if key in self._claims and self._claims[key].ticket == ticket:
+                del self._claims[key]

@@ -14,8 +14,6 @@ Invariants (checked by `check_invariants`):
 Sources: KIP-101, KIP-279; Kafka LeaderEpochFileCache, OffsetsForLeaderEpochUtils.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 UNDEFINED: Final = -1

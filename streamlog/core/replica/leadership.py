@@ -18,8 +18,6 @@ Sources: Kafka Replica, Partition (maybeIncrementLeaderHW, maybeExpandIsr, maybe
 checkEnoughReplicasReachOffset), KIP-497, KIP-966 (strict min ISR).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

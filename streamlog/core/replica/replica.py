@@ -21,8 +21,6 @@ transactions in `core.transaction.producer_state`. Transactions affect readers t
 Sources: Kafka `UnifiedLog`, `Partition`, `LeaderEpochFileCache`; KIP-101.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Source: Kafka `LogValidator`; KIP-937 (`message.timestamp.before.max.ms`, `message.timestamp.after.max.ms`).
 """
 
-from __future__ import annotations
-
 from streamlog.config import TopicConfig
 from streamlog.record import NO_TIMESTAMP
 

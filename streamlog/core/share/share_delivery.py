@@ -12,20 +12,16 @@
 Rule 1 does not apply to Kafka clients and `drain`, which get a partition's released records before its new ones.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from streamlog.core.share.share_draft import count_due
 from streamlog.core.share.share_state import Span
-
-if TYPE_CHECKING:
-    from streamlog.core.share.share_draft import ShareDraft
-    from streamlog.core.share.share_events import LogRange, ShareFetch
-    from streamlog.record import TopicPartition
+lazy from streamlog.core.share.share_draft import ShareDraft
+lazy from streamlog.core.share.share_events import LogRange, ShareFetch
+lazy from streamlog.record import TopicPartition
 
 WAITING_SPANS_MAX: Final = 100_000
 """A partition with this many waiting spans delivers no new records, which bounds its memory."""
@@ -49,10 +45,15 @@ def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> N
         for log in ranges:
             if draft.partitions[log.partition].dying:
                 _acquire_dying(draft, request, log.partition)
-        if request.records_max:
-            ranges = _isolating_suspects(draft, request.member.incarnation, ranges)
     left = request.records_max
-    if left > 0 and request.takes_turns and _lines_compete(draft, ranges):
+    ranges = [
+        log for log in ranges if (own := draft.partitions[log.partition]).waiting or own.next_offset < log.end
+    ]
+    if left <= 0 or not ranges:
+        return
+    if request.member is not None:
+        ranges = _isolating_suspects(draft, request.member.incarnation, ranges)
+    if request.takes_turns and _lines_compete(draft, ranges):
         _acquire_in_turns(draft, request, ranges)
         return
     for log in ranges:
@@ -62,9 +63,7 @@ def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> N
 
 def _lines_compete(draft: ShareDraft, ranges: list[LogRange]) -> bool:
     """Return whether more than one line may have records. A single line needs no turns."""
-    if any(draft.partitions[log.partition].waiting for log in ranges):
-        return True
-    return sum(draft.partitions[log.partition].next_offset < log.end for log in ranges) > 1
+    return len(ranges) > 1 or any(draft.partitions[log.partition].waiting for log in ranges)
 
 
 def _acquire_in_turns(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> None:
@@ -127,8 +126,6 @@ def _acquire_from(draft: ShareDraft, request: ShareFetch, log: LogRange, line: _
     tp, config = log.partition, draft.config
     partition = draft.partitions[tp]
     waiting, next_offset = partition.waiting, partition.next_offset
-    if not waiting and next_offset >= log.end:
-        return left
     due = _due_spans(waiting, line, draft.wall_ms)
     locks_left = config.partition_max_record_locks - sum(map(len, partition.held))
     taken: list[Span] = []

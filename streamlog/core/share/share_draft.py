@@ -7,11 +7,9 @@
 Source: KIP-932.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -26,10 +24,8 @@ from streamlog.core.share.share_state import (
     job_name,
 )
 from streamlog.errors.wording import plural
-
-if TYPE_CHECKING:
-    from streamlog.config.share_config import ShareGroupConfig
-    from streamlog.record import TopicPartition
+lazy from streamlog.config.share_config import ShareGroupConfig
+lazy from streamlog.record import TopicPartition
 
 GRACE_MS: Final = 2_000
 DRAIN_MS: Final = 5_000
@@ -44,12 +40,20 @@ class ShareDraft:
     """A mutable copy of a group's state, with the records that store its changes."""
 
     def __init__(
-        self, group_id: str, state: ShareState, config: ShareGroupConfig, now_ms: int, wall_ms: int
+        self,
+        group_id: str,
+        state: ShareState,
+        config: ShareGroupConfig,
+        now_ms: int,
+        wall_ms: int,
+        skipped_ms: int,
     ) -> None:
         self.group_id = group_id
         self.config = config
         self.now_ms = now_ms
         self.wall_ms = wall_ms
+        self.skipped_ms = skipped_ms
+        """The part of `now_ms` that a test has skipped. It counts against locks, but not against sessions."""
         self.settings = state.settings
         self.members = state.members
         self.epoch = state.epoch
@@ -86,6 +90,14 @@ class ShareDraft:
             self.members[member_id] = member
         if either is not None and either.incarnation:
             self.records[MEMBER, self.group_id, member_id, 0, 0] = member
+
+    def note_answered(self, member_id: str, sequence: int, rejected: tuple[TopicPartition, ...] = ()) -> None:
+        """Make any later copy of a member's request a repeat. This is stored only together with other changes."""
+        member = replace(self.members[member_id], sequence=sequence, rejected=rejected)
+        if self.records:
+            self.set_member(member_id, member)
+        else:
+            self.members = self.members | {member_id: member}
 
     def set_partition(self, tp: TopicPartition, partition: SharePartition) -> None:
         self.partitions[tp] = partition
@@ -440,11 +452,13 @@ class ShareDraft:
         self.change_held(change)
         deadlines = [span.expires_ms for partition in self.partitions.values() for span in partition.held]
         for member_id, member in self.members.items():
-            if member.expires_ms is not None and member.expires_ms <= self.now_ms:
+            if member.expires_ms is None:
+                continue
+            if (end_ms := member.expires_ms + self.skipped_ms) <= self.now_ms:
                 self.set_member(member_id, None)
                 self.epoch += 1
-            elif member.expires_ms is not None:
-                deadlines.append(member.expires_ms)
+            else:
+                deadlines.append(end_ms)
         self.deadline_ms = min(deadlines, default=None)
 
 

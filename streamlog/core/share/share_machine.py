@@ -7,8 +7,6 @@ cluster: a job that kills its worker also kills the broker, and would otherwise 
 Source: KIP-932.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from typing import Any, Final
@@ -55,6 +53,8 @@ class ShareMachine(Machine):
         self.group_id = group_id
         self.state = ShareState()
         self.config = ShareGroupConfig()
+        self.skipped_ms: Callable[[], int] = int
+        """Returns the time that a test has skipped, which is 0 by default."""
         self._replayed: dict[bytes, bytes] = {}
         self._recovery: events.RecoverShareGroup | None = None
 
@@ -62,6 +62,19 @@ class ShareMachine(Machine):
     def is_vacant(self) -> bool:
         state = self.state
         return not (state.members or state.partitions or state.settings.topics or state.settings.options)
+
+    def unfinished_ranges(self, ranges: list[events.LogRange]) -> list[events.LogRange]:
+        """Return the ranges without those that the group has finished exactly, in which a fetch would find nothing."""
+        partitions = self.state.partitions
+        return [
+            log
+            for log in ranges
+            if (own := partitions.get(log.partition)) is None
+            or (own.topic_id, own.next_offset) != (log.topic_id, log.end)
+            or own.held
+            or own.waiting
+            or own.dying
+        ]
 
     def replay(self, key: bytes, value: bytes | None, now_ms: int) -> None:
         if value is None:
@@ -112,7 +125,7 @@ class ShareMachine(Machine):
             self.state, self.config, self._recovery = change.state, change.config, None
 
     def _draft(self, now_ms: int, wall_ms: int) -> ShareDraft:
-        draft = ShareDraft(self.group_id, self.state, self.config, now_ms, wall_ms)
+        draft = ShareDraft(self.group_id, self.state, self.config, now_ms, wall_ms, self.skipped_ms())
         if self._recovery is not None:
             _recover(draft, self._recovery)
         if draft.deadline_ms is not None and draft.deadline_ms <= now_ms:
@@ -160,8 +173,10 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         )
     ranges = [log for log in request.ranges if draft.follow_log(log)]
     acquire(draft, request, ranges)
-    if request.member is not None and (draft.records or known is None):
-        draft.set_member(member_id, replace(request.member, sequence=request.sequence, rejected=rejected))
+    if request.member is not None:
+        if known is None:
+            draft.set_member(member_id, request.member)
+        draft.note_answered(member_id, request.sequence, rejected)
     acquired = _acquired(draft, request)
     next_due_ms = None
     is_finished = False
@@ -170,9 +185,8 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         times_ms = [partition.waiting[0].due_ms for partition, _ in ends if partition.waiting]
         next_due_ms = min([due_ms for due_ms in times_ms if due_ms > draft.wall_ms], default=None)
         is_finished = len(ranges) == len(request.ranges) and all(_is_finished(*pair) for pair in ends)
-    finished_ends = (
-        _finished_ends(draft) if request.member is not None and by_partition and not acquired else []
-    )
+    may_sleep_next = request.wait_ms if request.follows_logs else request.member is not None and by_partition
+    finished_ends = _finished_ends(draft) if may_sleep_next and not acquired else []
     return events.ShareFetchReply(
         acquired,
         rejected,
@@ -183,6 +197,12 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         losses,
         finished_ends,
     )
+
+
+def _end_wait(draft: ShareDraft, event: events.EndWait) -> None:
+    known = draft.members.get(event.member_id)
+    if known is not None and known.sequence < event.sequence:
+        draft.note_answered(event.member_id, event.sequence)
 
 
 def _finished_ends(draft: ShareDraft) -> list[tuple[TopicPartition, str, int]]:
@@ -235,7 +255,8 @@ def _heartbeat(draft: ShareDraft, event: events.ShareGroupHeartbeat) -> ShareMem
     elif event.epoch != member.epoch:
         raise FencedMemberEpochError(f"the epoch of {event.member_id!r} is {member.epoch}, not {event.epoch}")
     topics = member.topics if event.topics is None else event.topics
-    member = replace(member, topics=topics, expires_ms=draft.deadline_in(draft.config.session_timeout_ms))
+    expires_ms = draft.deadline_in(draft.config.session_timeout_ms) - draft.skipped_ms
+    member = replace(member, topics=topics, expires_ms=expires_ms)
     draft.set_member(event.member_id, member)
     return member
 
@@ -345,6 +366,7 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
 
 _RULES: Final[dict[type, Callable[[ShareDraft, Any], object]]] = {
     events.ShareFetch: _fetch,
+    events.EndWait: _end_wait,
     events.ShareGroupHeartbeat: _heartbeat,
     events.ConfigureShareGroup: _configure,
     events.StartTopics: _start_topics,

@@ -9,8 +9,6 @@
 A value may gain fields with defaults at its end. Records of an unknown kind are ignored.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import msgspec

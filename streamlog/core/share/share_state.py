@@ -5,8 +5,6 @@
 Finished records, whether accepted or archived, take no space.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import msgspec
@@ -95,14 +93,14 @@ class ShareMember(msgspec.Struct, frozen=True, array_like=True):
     """The opening of the directory that an in-process member belongs to, or "" for a Kafka client."""
     client_id: str = ""
     sequence: int = 0
-    """The sequence number of its last request that changed a partition."""
+    """The sequence number of its last answered request. It is stored only if that request changed a partition."""
     rejected: tuple[TopicPartition, ...] = ()
     """The partitions whose acknowledgements in that request were rejected."""
     client_host: str = ""
     rack: str | None = None
     epoch: int = 0
     expires_ms: int | None = None
-    """The end of a Kafka client's session. An in-process member stays until it leaves or its process ends."""
+    """The end of a Kafka client's session, in real time. An in-process member stays until it leaves or exits."""
 
 
 class ShareSettings(msgspec.Struct, frozen=True, array_like=True):

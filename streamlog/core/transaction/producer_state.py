@@ -22,9 +22,7 @@ so no late record can reopen the transaction.
 Sources: KIP-98, KIP-360, KIP-890; Kafka ProducerStateEntry, ProducerAppendInfo, ProducerStateManager.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -35,9 +33,7 @@ from streamlog.errors import (
     TransactionCoordinatorFencedError,
 )
 from streamlog.format.batch_header import NO_SEQUENCE, NO_TIMESTAMP, SEQUENCE_MASK, TRANSACTIONAL
-
-if TYPE_CHECKING:
-    from streamlog.format.batch import BatchHeader
+lazy from streamlog.format.batch import BatchHeader
 
 NO_OFFSET: Final = -1
 WINDOW_BATCHES: Final = 5

@@ -21,8 +21,6 @@ Sources: KIP-98, KIP-360, KIP-890; Kafka TransactionMetadata, TransactionCoordin
 Not implemented: two-phase commit (KIP-939).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from functools import lru_cache

@@ -3,14 +3,11 @@
 Sources: InitProducerIdRequest.json, AddPartitionsToTxnRequest.json, EndTxnRequest.json.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-if TYPE_CHECKING:
-    from streamlog.core.group.group_events import OffsetCommit
+lazy from streamlog.core.group.group_events import OffsetCommit
 
 
 class InitProducerId(msgspec.Struct, frozen=True):
@@ -48,7 +45,7 @@ class EndTxn(msgspec.Struct, frozen=True):
     producer_id: int
     producer_epoch: int
     is_commit: bool
-    offsets: list[tuple[str, OffsetCommit]] = []
+    offsets: "list[tuple[str, OffsetCommit]]" = []
     """(group id, offsets) pairs to commit with the transaction. Allowed only without replication."""
     after: tuple[Any, ...] = ()
     """The Produce requests that must succeed for the transaction to commit.

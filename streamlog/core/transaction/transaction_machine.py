@@ -9,15 +9,13 @@ A rejected event raises an exception.
 Source: Kafka TransactionCoordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
 from streamlog.core.machine import IMMEDIATE_TOKEN, Decision, Key, Machine, Value
 from streamlog.core.transaction import transaction as rules
 from streamlog.core.transaction.transaction import State, TransactionState
-from streamlog.core.transaction.transaction_events import (
+lazy from streamlog.core.transaction.transaction_events import (
     AddPartitions,
     EndTxn,
     ExpireTransactionalId,
@@ -25,7 +23,7 @@ from streamlog.core.transaction.transaction_events import (
     TransactionEvent,
 )
 
-Change = tuple[TransactionState | None, int | None]
+type Change = tuple[TransactionState | None, int | None]
 """The new state (None if the id was deleted), and its open transaction's deadline on the monotonic clock."""
 
 

@@ -1,7 +1,5 @@
 """Adjust glibc's allocator. It has no way to read or undo these settings."""
 
-from __future__ import annotations
-
 import os
 from functools import cache
 from typing import Final

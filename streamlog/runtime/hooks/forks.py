@@ -1,10 +1,8 @@
 """Hooks that run in a forked child, also if the fork was made in C.
 
-`os.fork` runs them at once. A fork in C, such as uWSGI's, bypasses Python's hooks. They then run at the child's
+`os.fork` runs them at once. A fork in C bypasses Python's hooks. They then run at the child's
 first call of `notice`, which must precede every use of an inherited file, lock or socket.
 """
-
-from __future__ import annotations
 
 import os
 import sys
@@ -15,6 +13,8 @@ from typing import Any, Final
 
 from streamlog._native import speedups
 from streamlog.runtime import platform
+from streamlog.runtime.imports import forget_unfinished_imports
+lazy from streamlog.runtime.platform.unix import disconnect, page_wiped_on_fork
 
 PF_FORKNOEXEC: Final = 0x40
 """The flag in /proc/self/stat of a process that was forked and has not called `exec`."""
@@ -26,7 +26,7 @@ _locks: Final[dict[int, Any]] = {}
 _forking_threads: Final[set[int]] = set()
 """The IDs of the threads that are in the middle of a fork, and for which Python has run the before-fork hooks.
 
-A child that does not find its thread here knows that the parent could not prepare, as happens under uWSGI.
+A child that does not find its thread here knows that the parent could not prepare.
 """
 _sockets: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
@@ -46,8 +46,6 @@ class _PidFlag:
 def _new_flag() -> Any:
     if not platform.IS_LINUX:
         return _PidFlag()
-    from streamlog.runtime.platform.unix import page_wiped_on_fork
-
     return page_wiped_on_fork() or _PidFlag()
 
 
@@ -66,7 +64,7 @@ def in_child(hook: Callable[[], object]) -> None:
 def if_unannounced(hook: Callable[[], object]) -> None:
     """Register a function to run first in a child whose parent did not run Python's before-fork hooks.
 
-    That happens when C code, such as uWSGI, calls `fork` itself.
+    That happens when C code calls `fork` itself.
     """
     _unannounced.append(hook)
 
@@ -90,8 +88,6 @@ def keep_from_children(sock: Any) -> None:
 
 def disconnect_inherited(descriptor: int) -> None:
     """Replace a child's copy of a socket with an unconnected one. The descriptor stays valid for its users."""
-    from streamlog.runtime.platform.unix import disconnect
-
     if descriptor >= 0:
         disconnect(descriptor)
 
@@ -100,24 +96,6 @@ def _disconnect_sockets() -> None:
     for sock in list(_sockets):
         disconnect_inherited(sock.fileno())
     _sockets.clear()
-
-
-def _forget_lock_waiters() -> None:
-    """Empty CPython's table of the threads that wait for locks, as `os.fork` does.
-
-    Its entries are on the stacks of the parent's threads. The child's threads reuse those stacks, after which
-    releasing any lock can crash or hang.
-    """
-    try:
-        if len(os.listdir(platform.proc_file("self/task"))) > 1:
-            return  # a thread of the child may be waiting already, and would never wake
-        import ctypes
-
-        # The public PyOS_AfterFork_Child aborts unless the parent has called PyOS_BeforeFork.
-        clear = ctypes.PYFUNCTYPE(None)(("_PyParkingLot_AfterFork", ctypes.pythonapi))
-    except OSError, ImportError, AttributeError:
-        return
-    clear()
 
 
 def notice() -> None:
@@ -153,7 +131,7 @@ def _mark_current() -> None:
 
 
 _mark_current()
-if_unannounced(_forget_lock_waiters)
+in_child(forget_unfinished_imports)
 in_child(_forking_threads.clear)
 in_child(_disconnect_sockets)
 platform.register_at_fork(

@@ -4,8 +4,6 @@ Most objects of a batch are in use until then, and are freed by reference counti
 during the batch would traverse them all and find nothing.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A consumer cannot see when a record is finished. Its next poll implies that, and
 poller itself does it. Any other closer may never have seen the records, so it must not commit them.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import weakref

@@ -14,8 +14,6 @@ Invariants:
  4. A forked child has the default handlers.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys
@@ -23,7 +21,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
+lazy import asyncio
+lazy from asyncio import AbstractEventLoop
+lazy from traceback import walk_stack
 
 from streamlog.runtime import (
     ERROR,
@@ -35,9 +36,7 @@ from streamlog.runtime import (
     start_bare_thread,
 )
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+lazy from streamlog.runtime.platform.unix import set_signal_blocked
 
 EXIT_CODE: Final = 128 + signal.SIGTERM
 STOP_MS_MAX: Final = 300_000
@@ -157,8 +156,6 @@ async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]
     for their cleanup, which a second SystemExit would interrupt. Ctrl-C would cancel the record handlers, so it
     takes effect only after their current records, or if it is repeated.
     """
-    import asyncio
-
     event_loop, is_nested = asyncio.get_running_loop(), _enclosing.get() in _process.loops
     try:
         with _registered(_Loop(stop), signal.SIGTERM, signal.SIGINT) as loop:
@@ -179,8 +176,6 @@ async def _resume_interrupt(loop: _Loop, event_loop: AbstractEventLoop) -> None:
     In the main thread, the signal is raised again for its original handler. In any other thread, the event loop
     exits with SystemExit. This coroutine never returns normally.
     """
-    import asyncio
-
     while any(other.interrupted_by for other in _process.loops.copy()):
         await asyncio.sleep(CHECK_MS / 1000)
     if loop.is_in_other_thread:
@@ -295,8 +290,6 @@ def _is_of_asyncio_run(handler: Any) -> bool:
     """
     if getattr(getattr(handler, "func", None), "__module__", "") != "asyncio.runners":
         return False
-    from traceback import walk_stack
-
     return any(
         value is handler
         for frame, _ in walk_stack(sys._getframe())
@@ -391,15 +384,11 @@ def _before_fork() -> None:
     Python would discard a signal that reaches the child before the child's fork hooks have run.
     """
     if signal.getsignal(signal.SIGTERM) is _on_signal:
-        from streamlog.runtime.platform.unix import set_signal_blocked
-
         _blocked_for_fork.set(not set_signal_blocked(signal.SIGTERM, True))
 
 
 def _after_fork() -> None:
     if _blocked_for_fork.get():
-        from streamlog.runtime.platform.unix import set_signal_blocked
-
         _blocked_for_fork.set(False)
         set_signal_blocked(signal.SIGTERM, False)
 

@@ -7,8 +7,6 @@ The interval applies to the whole process. It is therefore changed only while it
 restored only while it has the value that was set here.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

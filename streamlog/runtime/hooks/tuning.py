@@ -1,7 +1,5 @@
 """The switch for the changes to the process that only make streamlog faster or smaller."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

@@ -4,8 +4,6 @@ Another library may wrap the same function meanwhile. Its wrapper stays, and kee
 every wrapper must remain correct after `restore_all`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,18 +3,17 @@
 Sources: flock(2); fsync(2), including the macOS version.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
+import resource
+import select
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from signal import SIGKILL, SIGTERM
+from typing import Any, Final
+lazy from subprocess import Popen as _Popen  # `import *` would resolve a public name
 
-if TYPE_CHECKING:
-    from subprocess import Popen
-
-    AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 LOCK_SH: Final = fcntl.LOCK_SH
 LOCK_EX: Final = fcntl.LOCK_EX
@@ -128,15 +127,11 @@ def is_broken_pipe(error: OSError) -> bool:
 
 def is_readable(descriptor: int, seconds: float) -> bool:
     """Wait until a read of a file, pipe or terminal would not block, and return whether that is so."""
-    import select
-
     return bool(select.select([descriptor], [], [], seconds)[0])
 
 
 def resource_limit(name: str) -> int | None:
     """Return the soft limit `RLIMIT_<name>`, or None if there is none."""
-    import resource
-
     limit = resource.getrlimit(getattr(resource, f"RLIMIT_{name}"))[0]
     return None if limit == resource.RLIM_INFINITY else limit
 
@@ -166,13 +161,9 @@ def python_executable(environment: dict[str, str]) -> str:
 
 def terminate_self() -> None:
     """Let SIGTERM's default action end this process."""
-    from signal import SIGTERM
-
     os.kill(os.getpid(), SIGTERM)
 
 
-def end_process_group(process: Popen[bytes], *, force: bool) -> None:
+def end_process_group(process: _Popen[bytes], *, force: bool) -> None:
     """Ask or force a child with `OWN_PROCESS_GROUP`, and its own children, to exit. Raises OSError."""
-    from signal import SIGKILL, SIGTERM
-
     os.killpg(process.pid, SIGKILL if force else SIGTERM)

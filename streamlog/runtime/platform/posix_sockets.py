@@ -3,8 +3,6 @@
 Source: unix(7).
 """
 
-from __future__ import annotations
-
 import _socket  # gevent does not patch it
 import os
 import select
@@ -12,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, Final
+lazy from tempfile import TemporaryDirectory
 
 ADDRESS_BYTES_MAX: Final = 100
 """The longest socket path that is used directly. The limit is 108 bytes on Linux and 104 on macOS."""
@@ -71,8 +70,6 @@ def _address(path: str) -> Iterator[str]:
         finally:
             os.close(descriptor)
     else:
-        from tempfile import TemporaryDirectory
-
         with TemporaryDirectory(dir="/tmp") as folder:  # the default one may have a long path itself
             link = os.path.join(folder, "d")
             os.symlink(os.path.abspath(location), link)

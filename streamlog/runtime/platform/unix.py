@@ -3,13 +3,17 @@
 Sources: fcntl(2), "Advisory record locking" and "Open file description locks".
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
 from struct import Struct
 from typing import Any, Final
+lazy import _socket
+lazy import ctypes
+lazy import grp
+lazy import mmap
+lazy import pwd
+lazy import signal
 
 SHARED, EXCLUSIVE, UNLOCKED = fcntl.F_RDLCK, fcntl.F_WRLCK, fcntl.F_UNLCK
 _OPERATIONS: Final = {SHARED: fcntl.LOCK_SH, EXCLUSIVE: fcntl.LOCK_EX}
@@ -24,15 +28,11 @@ chmod = os.chmod
 
 def group_id(name: str) -> int:
     """Return the id of a group. Raises KeyError."""
-    import grp
-
     return grp.getgrnam(name).gr_gid
 
 
 def groups_of(user_id: int) -> list[int]:
     """Return the ids of a user's groups, or none if the system does not know the user."""
-    import pwd
-
     try:
         user = pwd.getpwuid(user_id)
     except KeyError:
@@ -82,15 +82,11 @@ def allocate(file: str, size: int, mode: int) -> None:
 
 def unlink_semaphore(name: bytes) -> None:
     """Remove the name of a POSIX semaphore, which then ends with the processes that have it open."""
-    import ctypes
-
     ctypes.CDLL(None).sem_unlink(name)
 
 
 def page_wiped_on_fork() -> Any:
     """Return a page of memory that is all zeros in a forked child, or None if the kernel is too old. Linux only."""
-    import mmap
-
     page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
     try:
         page.madvise(_MADV_WIPEONFORK)
@@ -102,8 +98,6 @@ def page_wiped_on_fork() -> Any:
 
 def disconnect(descriptor: int) -> None:
     """Replace a socket with an unconnected one, which keeps the descriptor valid."""
-    import _socket
-
     unconnected = _socket.socket(_socket.AF_UNIX)
     os.dup2(unconnected.fileno(), descriptor, inheritable=False)
     unconnected.close()
@@ -111,6 +105,4 @@ def disconnect(descriptor: int) -> None:
 
 def set_signal_blocked(number: int, is_blocked: bool) -> bool:
     """Block or unblock a signal in this thread, and return whether it was blocked."""
-    import signal
-
     return number in signal.pthread_sigmask(signal.SIG_BLOCK if is_blocked else signal.SIG_UNBLOCK, [number])

@@ -9,9 +9,10 @@ Sources: the Win32 reference for CreateFileW, LockFileEx and FlushFileBuffers; l
 
 # ruff: noqa: E402
 
-from __future__ import annotations
-
 import sys
+lazy import re
+lazy import subprocess
+lazy from signal import SIGTERM
 
 assert sys.platform == "win32"  # mypy skips the rest elsewhere
 
@@ -23,12 +24,11 @@ import threading
 from contextlib import suppress
 from ctypes import byref, c_int64, c_size_t, c_uint64
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from subprocess import Popen
+lazy from subprocess import Popen
 
-    AnyPath = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 LOCK_SH, LOCK_EX, LOCK_NB, LOCK_UN = 1, 2, 4, 8
 O_NOFOLLOW: Final = 0  # creating a symbolic link needs a privilege
@@ -201,8 +201,6 @@ def is_writable(path: AnyPath) -> bool:
 
 
 def as_file_name(name: bytes) -> str:
-    import re
-
     text = re.sub(r'[\x00-\x1f<>:"\\|?*]|[. ]$', "_", name.decode("utf-8", "replace"))
     return (
         f"_{text}"
@@ -305,15 +303,11 @@ def python_executable(environment: dict[str, str]) -> str:
 
 
 def terminate_self() -> None:
-    from signal import SIGTERM
-
     os._exit(128 + SIGTERM)
 
 
 def end_process_group(process: Popen[bytes], *, force: bool) -> None:
     """End the processes immediately. Windows has no signal that asks a program to exit."""
-    import subprocess
-
     if process.poll() is None:
         with suppress(OSError):
             subprocess.run(["taskkill", "/F", "/T", "/PID", str(process.pid)], capture_output=True)

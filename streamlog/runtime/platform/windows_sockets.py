@@ -10,9 +10,8 @@ Invariants:
 
 # ruff: noqa: E402
 
-from __future__ import annotations
-
 import sys
+lazy from socket import socketpair
 
 assert sys.platform == "win32"  # mypy skips the rest elsewhere
 
@@ -151,8 +150,6 @@ class Bell:
     _ends: tuple[_socket.socket, ...] = ()
 
     def __init__(self) -> None:
-        from socket import socketpair
-
         self._ends = socketpair()
         self.heard = self._ends[0].fileno()
         for end in self._ends:

@@ -16,7 +16,16 @@ hiddenimports += ["streamlog._native._speedups", "bz2", "lzma", "zoneinfo"]
 warn_on_missing_hiddenimports = False  # the C extension is optional
 
 excludedimports = [
-    *("confluent_kafka", "cramjam", "psycopg", "pyarrow", "pydantic", "opentelemetry", "prometheus_client"),
+    *(
+        "confluent_kafka",
+        "cramjam",
+        "psycopg",
+        "numpy",
+        "pyarrow",
+        "pydantic",
+        "opentelemetry",
+        "prometheus_client",
+    ),
     *("flask", "jinja2", "werkzeug", "avro", "fastavro", "google.protobuf", "jsonschema", "referencing"),
 ]
 """This applies only to streamlog's own import statements."""

@@ -6,8 +6,6 @@ so each value is preceded by a random marker, and every marker must be read back
 Source: the Apache Avro specification, version 1.12.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
@@ -42,6 +40,8 @@ from streamlog.schemas.frames import varint
 from streamlog.values.branches import with_branches
 from streamlog.values.numbers import decimal_from_bytes
 from streamlog.values.shapes import Convert, Field, Misfit, TypeShape, either
+lazy from streamlog.schemas.formats.avro_evolution import linked, problems
+lazy from streamlog.schemas.formats.avro_logical_changes import PLAIN, logical_changes
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
 _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
@@ -188,18 +188,12 @@ class AvroSchema(Parsed, Codec):
 
     def problems(self, writer: AvroSchema) -> list[str]:
         require("avro.compatibility", "checking the compatibility of Avro schemas", "schemas")
-        from streamlog.schemas.formats.avro_evolution import linked, problems
-
         return problems(linked(self.root, self.named), linked(writer.root, writer.named))
 
     def warnings(self, old: AvroSchema) -> list[str]:
-        from streamlog.schemas.formats.avro_logical_changes import logical_changes
-
         return list(logical_changes(self.root, self.named, old.root, old.named))
 
     def misreadings(self, old: AvroSchema) -> list[str]:
-        from streamlog.schemas.formats.avro_logical_changes import PLAIN
-
         return [change for change in self.warnings(old) if PLAIN not in change]
 
     # -- values ------------------------------------------------------------------------------------------

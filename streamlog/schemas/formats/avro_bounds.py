@@ -4,8 +4,6 @@ Nulls and records take no bytes of their own, so a few bytes can declare a huge 
 Most schemas rule that out. For the others, the data is walked and counted before fastavro builds the value.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from streamlog.schemas.formats.avro_names import CHILD, Named, definition_of

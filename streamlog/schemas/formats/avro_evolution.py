@@ -4,8 +4,6 @@ Apache's `avro` package decides. Its messages identify fields by position and st
 follows the incompatible parts down to their cause, and names the field and the rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final

@@ -4,8 +4,6 @@ Confluent's clients parse a registered schema without validating its names and d
 in confluentinc/schema-registry). The specification says to ignore an invalid logical type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Find the changed logical types between two Avro schemas, which Avro's compatibility rules ignore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

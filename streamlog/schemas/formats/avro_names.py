@@ -6,8 +6,6 @@ In the flat form, a node is the name of a primitive or named type, a list (a uni
 or a primitive with properties). All names are full names.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 
@@ -21,7 +19,7 @@ _NAMED: Final = ("record", "error", "enum", "fixed")
 CHILD: Final = {"array": "items", "map": "values"}
 _STRUCTURAL: Final = ("type", "name", "namespace", "aliases", "symbols", "default", "size", "items", "values")
 
-Named = dict[str, Any]
+type Named = dict[str, Any]
 
 
 def invalid(problem: str) -> InvalidSchemaError:

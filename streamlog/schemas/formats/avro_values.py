@@ -5,12 +5,10 @@ machine's time zone. The checkers here reject the first two and treat a naive da
 the branch of each union, which they pass on as a `(name, value)` tuple.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Mapping, MutableMapping
 from copy import copy
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, time, timedelta
 from decimal import Context, Decimal
 from enum import Enum
 from math import log10
@@ -18,6 +16,7 @@ from numbers import Integral, Real
 from typing import Any, Final
 from uuid import UUID
 
+from streamlog.dates import date, datetime
 from streamlog.errors import SerializationError
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
@@ -409,8 +408,7 @@ def _reject_ambiguous(
             continue
         raise SerializationError(
             f"a dict fits both {chosen} and {other} in an Avro union; to choose, pass a tuple such as "
-            f'({other!r}, fields), or add "{TAG}": "{other}" to the fields',
-            is_mistake=True,
+            f'({other!r}, fields), or add "{TAG}": "{other}" to the fields'
         )
 
 

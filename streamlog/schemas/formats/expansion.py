@@ -1,7 +1,5 @@
 """Expand the types of a schema, which may refer to each other, into a shape of limited size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import cache, partial
 from typing import Final
@@ -15,8 +13,8 @@ SMALL_FIELDS_MAX: Final = 1_000
 DEPTH_MAX: Final = 32
 """The nesting of records after which they become `any`."""
 
-Build = Callable[["Nested"], TypeShape]
-Nested = Callable[[Hashable, int, Build], TypeShape]
+type Build = Callable[["Nested"], TypeShape]
+type Nested = Callable[[Hashable, int, Build], TypeShape]
 """Returns the shape of a type, given its identity, its number of fields and the function that builds it."""
 
 

@@ -8,8 +8,6 @@ validation, as in Confluent's registry: a property that has a default may become
 Source: the behavior of Confluent Schema Registry's JSON Schema provider.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from fractions import Fraction
@@ -21,7 +19,7 @@ from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.parsed import at, dumped
 
 Node = dict[str, Any]
-Pair = tuple[tuple[int, ...], tuple[int, ...]]
+type Pair = tuple[tuple[int, ...], tuple[int, ...]]
 
 _TYPES: Final = frozenset({"null", "boolean", "string", "integer", "number", "array", "object"})
 _NUMBERS: Final = frozenset({"integer", "number"})

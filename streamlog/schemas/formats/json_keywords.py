@@ -5,8 +5,6 @@ The schema is rewritten because `jsonschema` abandons a customized validator at 
 Not implemented: Unicode properties other than the short names of general categories, such as `\p{Script=Greek}`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from decimal import Decimal

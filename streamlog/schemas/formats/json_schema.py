@@ -3,8 +3,6 @@
 A schema without `$schema` follows draft 7, as in Confluent's registry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import cached_property, partial

@@ -1,9 +1,8 @@
 """Interpret a `datetime` without a time zone for a field that stores an instant."""
 
-from __future__ import annotations
+from datetime import UTC
 
-from datetime import UTC, datetime
-
+from streamlog.dates import datetime
 from streamlog.errors import SerializationError
 from streamlog.runtime.clock import is_local_time_utc
 
@@ -15,7 +14,6 @@ def as_instant(value: datetime) -> datetime:
     if not is_local_time_utc():
         raise SerializationError(
             f"{value} has no time zone, and this machine is not in UTC. Pass value.astimezone() for a local time, or "
-            "value.replace(tzinfo=timezone.utc) for one in UTC, or use Avro's local-timestamp-micros",
-            is_mistake=True,
+            "value.replace(tzinfo=timezone.utc) for one in UTC, or use Avro's local-timestamp-micros"
         )
     return value.replace(tzinfo=UTC)

@@ -1,9 +1,8 @@
 """The interface that each schema format implements, and the limits that apply to all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
+lazy import json
 
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.values.shapes import TypeShape
@@ -13,7 +12,7 @@ SCHEMA_BYTES_MAX: Final = 400_000
 NESTING_MAX: Final = 100
 """The limit for nested JSON objects and arrays in a schema. Protobuf has its own, lower limit."""
 
-Dependencies = tuple[tuple[str, str], ...]
+type Dependencies = tuple[tuple[str, str], ...]
 """The name and text of every schema that another depends on. Each follows its own dependencies."""
 
 
@@ -85,8 +84,6 @@ class Parsed:
 
 def loaded(text: str, what: str) -> Any:
     """Parse the JSON text of a schema. Raise InvalidSchemaError if it is malformed or nested too deeply."""
-    import json
-
     too_deep = InvalidSchemaError(f"the {what} is nested more than {NESTING_MAX} levels deep")
     try:
         document = json.loads(text)
@@ -109,8 +106,6 @@ def loaded(text: str, what: str) -> Any:
 
 def dumped(document: Any, sort_keys: bool = False) -> str:
     """Return JSON without whitespace."""
-    import json
-
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False, sort_keys=sort_keys)
 
 

@@ -1,7 +1,5 @@
 """Parse a schema of any format, importing that format's libraries on first use."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 
@@ -9,6 +7,9 @@ from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.runtime.http_server import require
 from streamlog.schemas.formats.avro_names import resolved
 from streamlog.schemas.formats.parsed import SCHEMA_BYTES_MAX, Dependencies, Parsed, dumped, loaded
+lazy from streamlog.schemas.formats.avro import AvroSchema
+lazy from streamlog.schemas.formats.json_schema import JsonSchema
+lazy from streamlog.schemas.formats.protobuf import ProtobufSchema
 
 TYPES: Final = ("AVRO", "JSON", "PROTOBUF")
 
@@ -39,15 +40,9 @@ def parse(type: str, text: str, dependencies: Dependencies = ()) -> Parsed:
     require_format(type)
     try:
         if type == "AVRO":
-            from streamlog.schemas.formats.avro import AvroSchema
-
             return AvroSchema(text, dependencies)
         if type == "JSON":
-            from streamlog.schemas.formats.json_schema import JsonSchema
-
             return JsonSchema(text, dependencies)
-        from streamlog.schemas.formats.protobuf import ProtobufSchema
-
         return ProtobufSchema(text, dependencies)
     except RecursionError:
         raise InvalidSchemaError("the schema's types are nested too deeply") from None

@@ -1,7 +1,5 @@
 """Protobuf schemas. Each has its own descriptor pool, so versions of one message do not conflict."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ Source: the behavior of Confluent Schema Registry's Protobuf provider. Unlike th
 two changes that lose data: reading repeated numbers as a single one, and making a string or message required.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

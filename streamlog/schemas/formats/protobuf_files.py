@@ -4,8 +4,6 @@ Text is compiled by the protoc of `grpcio-tools`. It runs in a subprocess, becau
 process's standard error and may abort. It sees only the schema and its references, never other files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys
@@ -14,6 +12,9 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final
+lazy import subprocess
+lazy from pathlib import Path
+lazy from tempfile import TemporaryDirectory
 
 from google.protobuf import descriptor_pb2, text_format
 from google.protobuf.message import DecodeError
@@ -182,10 +183,6 @@ def _without_custom_options(text: str) -> str:
 
 @lru_cache(256)
 def _compiled(text: str, imports: bytes) -> bytes:
-    import subprocess
-    from pathlib import Path
-    from tempfile import TemporaryDirectory
-
     tools = require("grpc_tools", "parsing .proto text", "protobuf")
     options = ["--proto_path=source", "--descriptor_set_in=imports", "--descriptor_set_out=output", _NAME]
     command = [sys.executable, "-I", "-S", "-c", _PROTOC, os.path.dirname(tools.__path__[0]), *options]

@@ -6,8 +6,6 @@ Invariants:
     their message by its position.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from io import StringIO
@@ -18,7 +16,7 @@ from google.protobuf import descriptor_pb2, message_factory, text_encoding, text
 _Field: Final = descriptor_pb2.FieldDescriptorProto
 _NUMBER_MAX: Final = 536_870_911
 _ENUM_MAX: Final = 2**31 - 1
-Lines = Iterator[str]
+type Lines = Iterator[str]
 
 
 def printed(file: descriptor_pb2.FileDescriptorProto, pool: Any) -> str:

@@ -7,10 +7,8 @@ well-known types             Timestamp, Date, TimeOfDay, Decimal, Struct and the
 time that Python lacks       its fields, as for a Date without a year, 24:00 or a leap second
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from functools import cached_property, partial
 from operator import attrgetter
@@ -20,6 +18,7 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError
 
+from streamlog.dates import date, datetime
 from streamlog.errors import SerializationError
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.expansion import Expansion, Nested

@@ -4,33 +4,26 @@ A process's first scan of a table reads the log, so a single query pays nothing 
 decoded without any problem is kept. Any other is decoded by every query, which therefore reports what a scan would.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster_core import runtime_of
-from streamlog.client.topics.table_replica import replica_of
 from streamlog.sql import provenance
 from streamlog.sql.columns import row_blocks
-from streamlog.sql.columns.table_cache import Identify, Snapshot, TableCache
+from streamlog.sql.columns.table_cache import Snapshot
+lazy from streamlog.columns import Columns
+lazy from streamlog.sql.columns.row_blocks import RowBlock
+lazy from streamlog.sql.typedefs import Block
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.topics.stored_rows import StoredRows
-    from streamlog.columns import Columns
-    from streamlog.core.replica.replica import ReplicaState
-    from streamlog.sql.columns.row_blocks import RowBlock
-    from streamlog.sql.typedefs import Block
-
-Equality = tuple[str, Sequence[Any]]
+type Equality = tuple[str, Sequence[Any]]
 """A column, and the strings or the integers of which it must equal one."""
-Inspection = tuple[Hashable, Callable[["Columns"], bool]]
+type Inspection = tuple[Hashable, Callable[["Columns"], bool]]
 """A name, and a function that examines records and returns whether it has found nothing of interest in them."""
+type Piece = tuple[int, Sequence[int], Block]
+"""A partition, and the offsets and columns of some of its rows."""
 
 
 class Decoder(Protocol):
@@ -43,35 +36,6 @@ class Decoder(Protocol):
     def column_identity(self, name: str) -> Hashable: ...
 
 
-def snapshot_of(
-    cluster: Cluster,
-    topic: str,
-    definition: object,
-    identify: Identify,
-    has_captured_keys: bool,
-    expires: bool,
-) -> Snapshot | None:
-    """Return the current rows of a table, or None if they do not fit into memory or need a scan."""
-    replica = replica_of(cluster, topic)
-    now_ms = runtime_of(cluster).clock.wall_ms()
-
-    def update(
-        rows: StoredRows, views: Sequence[ReplicaState], room_bytes: int
-    ) -> tuple[TableCache, list[RowBlock]] | None:
-        cache, rows.cache = rows.cache, None  # an exception must not leave one that is partly updated
-        if not isinstance(cache, TableCache) or not cache.fits(views, definition):
-            if row_blocks.ROW_BYTES * rows.count > room_bytes:
-                return None
-            cache = TableCache(definition, views)
-        cache.room_bytes = room_bytes
-        blocks = cache.updated_blocks(rows, identify, has_captured_keys, now_ms)
-        rows.cache = cache
-        return (cache, blocks) if cache.is_usable else None
-
-    found = replica.with_rows(update)
-    return found and Snapshot(*found, replica.limits.expired_times() if expires else range(0))
-
-
 class CachedScan:
     """One pass of a query over a snapshot."""
 
@@ -81,21 +45,13 @@ class CachedScan:
         self._room_bytes = snapshot.cache.room_bytes - snapshot.cache.size_bytes
         self._used: set[Hashable] = set()
 
-    def blocks(
-        self, names: Sequence[str], equalities: Sequence[Equality], inspections: Sequence[Inspection]
-    ) -> Iterator[tuple[int, Block]]:
-        """Yield the named columns of at least the rows that satisfy the equalities."""
+    def blocks(self, names: Sequence[str], inspections: Sequence[Inspection]) -> Iterator[tuple[int, Block]]:
+        """Yield the named columns of all rows."""
         snapshot, decoder = self._snapshot, self._decoder
-        cache = snapshot.cache
         columns: dict[str, tuple[Hashable, row_blocks.Decode]] = {
             name: (decoder.column_identity(name), partial(decoder.clean_column, name)) for name in names
         }
-        cache.comparisons.update(columns[name][0] for name, _ in equalities)
-        mapped = [
-            (columns[name], wanted) for name, wanted in equalities if cache.comparisons[columns[name][0]] > 1
-        ]
-        self._used.update(identity for (identity, _), _ in mapped)
-        pieces: list[tuple[RowBlock, Sequence[int], Block]] = []
+        pieces: list[Piece] = []
         count = 0
         try:
             for block in snapshot.blocks:
@@ -103,29 +59,20 @@ class CachedScan:
                 for name, inspect in inspections:
                     if self._column(block, name, partial(_passed, inspect, rows is None)) is None:
                         inspect(block.records(rows))
-                for (identity, decode), wanted in mapped:
-                    if rows != [] and (found := self._rows_with(block, identity, decode, wanted)) is not None:
-                        rows = found if rows is None else sorted(set(rows).intersection(found))
-                        break
                 if rows == []:
                     continue
                 check_cancelled()
-                pieces.append(
-                    (
-                        block,
-                        range(len(block.keys)) if rows is None else rows,
-                        self._read(block, rows, columns),
-                    )
-                )
-                count += len(pieces[-1][1])
+                offsets = block.offsets if rows is None else [block.offsets[row] for row in rows]
+                pieces.append((block.partition, offsets, self._read(block, rows, columns)))
+                count += len(offsets)
                 if 8 * count >= row_blocks.BLOCK_ROWS:  # evaluating a few rows costs as much as hundreds
-                    yield count, self._joined(pieces)
+                    yield count, joined(decoder.name, pieces)
                     pieces, count = [], 0
             if pieces:
-                yield count, self._joined(pieces)
+                yield count, joined(decoder.name, pieces)
             provenance.announce(None)
         finally:
-            cache.note_use(self._used, snapshot.blocks)
+            snapshot.cache.note_use(self._used, snapshot.blocks)
 
     def _column(self, block: RowBlock, identity: Hashable, decode: row_blocks.Decode) -> list[Any] | None:
         self._used.add(identity)
@@ -134,19 +81,6 @@ class CachedScan:
             values = block.column(identity, decode, self._room_bytes > 0)
             self._account(block, identity, before)
         return values
-
-    def _rows_with(
-        self, block: RowBlock, identity: Hashable, decode: row_blocks.Decode, wanted: Sequence[Any]
-    ) -> list[int] | None:
-        if (rows := block.rows_with(identity, wanted)) is not None:
-            return rows
-        if self._column(block, identity, decode) is None:
-            return None
-        if not block.has_map(identity) and self._room_bytes > row_blocks.MAP_BYTES * 2 * len(block.keys):
-            before = block.size_of(identity)
-            block.add_map(identity)
-            self._account(block, identity, before)
-        return block.rows_with(identity, wanted)
 
     def _account(self, block: RowBlock, identity: Hashable, before_bytes: int) -> None:
         self._snapshot.cache.note_change(identity)
@@ -171,20 +105,19 @@ class CachedScan:
             found |= self._decoder.block(block.records(rows), others)
         return found
 
-    def _joined(self, pieces: list[tuple[RowBlock, Sequence[int], Block]]) -> Block:
-        joined = pieces[0][2]
-        if len(pieces) > 1:
-            joined = {
-                name: list(chain.from_iterable(piece[name] for _, _, piece in pieces)) for name in joined
-            }
 
-        def position(index: int) -> provenance.Position:
-            places = ((block, row) for block, rows, _ in pieces for row in rows)
-            block, row = next(islice(places, index, None))
-            return self._decoder.name, block.partition, block.offsets[row]
+def joined(topic: str, pieces: list[Piece]) -> Block:
+    """Combine decoded rows into one block, and announce their positions."""
+    block = pieces[0][2]
+    if len(pieces) > 1:
+        block = {name: list(chain.from_iterable([piece[2][name] for piece in pieces])) for name in block}
 
-        provenance.announce(provenance.BlockOrigin(lambda: joined, position))
-        return joined
+    def position(index: int) -> provenance.Position:
+        positions = ((topic, partition, offset) for partition, offsets, _ in pieces for offset in offsets)
+        return next(islice(positions, index, None))
+
+    provenance.announce(provenance.BlockOrigin(lambda: block, position))
+    return block
 
 
 def _passed(inspect: Callable[[Columns], bool], is_live: bool, part: Columns) -> list[None] | None:

@@ -11,8 +11,6 @@ Likewise, LIKE and the string functions get the text of a JSON line when they ar
 `user->id` gets the object of a JSON line, although the column `user` is a string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
@@ -21,6 +19,7 @@ from msgspec.structs import replace
 from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
+from streamlog.sql.columns.record_keys import with_keys_as_read
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.registry import SYNONYMS
@@ -48,6 +47,7 @@ def with_cell_text(
         parameters: The values of the `?` placeholders.
         stores_rows: Whether the query is persistent and may keep its input columns in its state.
     """
+    query = with_keys_as_read(query, tables, parameters)
     sources = [query.source, *(join.source for join in query.joins)]
     named = {part.name.lower() for part in parts_of(query) if isinstance(part, syntax.Name)}
     topics = [

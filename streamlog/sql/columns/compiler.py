@@ -15,8 +15,6 @@ NULL propagates through everything except AND, OR, IS and the functions that han
 See `coercion` for operands of different types.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
@@ -26,36 +24,15 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
-from streamlog.sql.columns import window_functions
-from streamlog.sql.columns.coercion import Coercion, is_parsed
-from streamlog.sql.columns.counted_casts import Conversion, is_tried, reported
-from streamlog.sql.columns.fast_forms import Variable, fast_form
+from streamlog.sql.columns.coercion import Coercion, is_in_milliseconds, is_parsed
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope, ScopeColumn
-from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.conversions import tolerant
 from streamlog.sql.functions import numeric, time_functions
 from streamlog.sql.functions.arrays import FOR_EACH
 from streamlog.sql.functions.constants import check_constants
-from streamlog.sql.functions.fitting import fitted, number_for
-from streamlog.sql.functions.like import like_pattern, searched_text
-from streamlog.sql.functions.operators import (
-    OPERATORS,
-    between,
-    distinct,
-    divide_decimals,
-    divide_exact,
-    divide_parts,
-    divide_undeclared,
-    equal_doubles,
-    is_in,
-    item,
-    like,
-    map_of,
-    opposite,
-    ordered_strings,
-)
+from streamlog.sql.functions.held_types import element_of, field_of
 from streamlog.sql.functions.registry import (
     CONVERTING,
     PARSING_FUNCTIONS,
@@ -88,6 +65,29 @@ from streamlog.sql.functions.types import (
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, operands_of, parts_of
 from streamlog.sql.typedefs import Parameters, SqlValue
+lazy from streamlog.sql.columns import window_functions
+lazy from streamlog.sql.columns.counted_casts import Conversion, is_tried, reported
+lazy from streamlog.sql.columns.fast_forms import Variable, fast_form
+lazy from streamlog.sql.columns.held_values import with_order
+lazy from streamlog.sql.columns.time_strings import is_time_string, normalized_time
+lazy from streamlog.sql.functions.fitting import checked_time, fitted, may_be_other_number, number_for
+lazy from streamlog.sql.functions.like import like_pattern, searched_text
+lazy from streamlog.sql.functions.operators import (
+    OPERATORS,
+    between,
+    distinct,
+    divide_decimals,
+    divide_exact,
+    divide_parts,
+    divide_undeclared,
+    equal_doubles,
+    is_in,
+    item,
+    like,
+    map_of,
+    opposite,
+    ordered_strings,
+)
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
 _NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
@@ -126,6 +126,8 @@ class Compiler:
         """The parameters of the lambdas that enclose the current expression."""
         self._arrays: dict[str, syntax.Expression] = {}
         """The array whose elements each of those receives, if that is known. The parameters themselves have no type."""
+        self._elements: dict[str, SqlType] = {}
+        """The types of those parameters whose strings hold another type."""
         self._calls: list[syntax.Call] = []
         """The calls that enclose the current expression."""
         self._temporary = 0
@@ -207,7 +209,8 @@ class Compiler:
     def name(self, node: syntax.Name) -> CompiledExpression:
         for names in reversed(self._locals):
             if node.source is None and node.name.upper() in names:
-                return CompiledExpression(names[node.name.upper()], UNKNOWN)
+                source = names[node.name.upper()]
+                return CompiledExpression(source, self._elements.get(source, UNKNOWN))
         known = self.scope.find(node)
         is_undeclared = known.type.name == "BIGINT" and known.expected == UNKNOWN
         type = replace(known.type, keeps_fractions=True) if is_undeclared else known.type
@@ -223,6 +226,7 @@ class Compiler:
             is_right = found.is_number or found == BOOLEAN
         else:
             is_right = expected.name not in TEMPORAL or found.name in TEMPORAL
+            is_right = is_right and (expected.name != "INTERVAL" or found.name == "INTERVAL")
         if is_right:
             return node
         arguments = f"{known.source}, {self.value(expected)}, {self.value(f'column {known.name} {expected}')}"
@@ -293,14 +297,16 @@ class Compiler:
             if sign in _SIGNS
             else self.coercion.together(nodes)
         )
-        if sign == "+" and STRING in (both[0].type, both[1].type):
+        if sign == "+" and "STRING" in (both[0].type.name, both[1].type.name):
             both = [self.coercion.as_string(operand) for operand in both]
+        if sign == "||":
+            both = list(map(self.coercion.as_written, both))
         left, right = both
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
             if is_ordered and self.coercion.may_mix_dates(nodes, both):
-                if left.type == right.type and left.is_sure and right.is_sure:
+                if left.type.name == right.type.name and left.is_sure and right.is_sure:
                     call = f"{self.value(ordered_strings(sign))}({{}}, {{}})".format
                 return self._made(both, call, BOOLEAN, makes_null=True)
             if sign in ("=", "<>") and all(map(_can_be_nan, nodes, both)):
@@ -309,7 +315,7 @@ class Compiler:
             if _is_same_kind(left.type, right.type):
                 return self._made(both, f"{{}} {_SIGNS[sign]} {{}}".format, BOOLEAN)
             return self._made(both, call, BOOLEAN, makes_null=True)
-        if sign == "||" or (sign == "+" and left.type == right.type == STRING):
+        if sign == "||" or (sign == "+" and left.type.name == right.type.name == "STRING"):
             return self._made(both, call, STRING)
         moves_date = sign in "+-" and {left.type.name, right.type.name} == {"DATE", "INTERVAL"}
         is_in_days = moves_date and self._is_in_days(node.right if left.type.name == "DATE" else node.left)
@@ -464,7 +470,8 @@ class Compiler:
             self._check_comparable(value, operand.type, function.type)
         kinds = set(map(type, constants))
         is_integer = operand.type.name in _INTEGERS and operand.is_sure
-        if (kinds == {str} and operand.type == STRING) or (kinds == {int} and is_integer):
+        is_string = operand.type.name == "STRING" and not self.coercion.is_respelled(values)
+        if (kinds == {str} and is_string) or (kinds == {int} and is_integer):
             if any(map(is_time_string, [self.constant(node.operand), *constants])):
                 constants = list(map(normalized_time, constants))
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
@@ -514,7 +521,7 @@ class Compiler:
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
         nodes = node.left, node.right
-        both = self.coercion.as_times(nodes, self.coercion.together(nodes))
+        both = self.coercion.as_times(nodes, self.coercion.equated(nodes))
         left, right = (operand.source for operand in both)
         return CompiledExpression(
             f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
@@ -564,6 +571,7 @@ class Compiler:
         if gives_null := is_tried(self.scope.text, node):
             self._expect_null([node.operand])
         operand = self.coercion.exactly(node.operand) if is_exact else self.compile(node.operand)
+        operand = self.coercion.as_written(operand) if type.name == "STRING" else operand
         arguments = f"{operand.source}, {self.value(type)}"
         if gives_null:
             return CompiledExpression(f"{self.value(cast)}({arguments})", type)
@@ -589,7 +597,13 @@ class Compiler:
         operand = self.compile(node.operand)
         index = self.compile(node.index)
         source = f"{self.value(item)}({operand.source}, {index.source})"
-        return CompiledExpression(source, operand.type.element or UNKNOWN)
+        name = self.constant(node.index) if operand.type.holds else None
+        type = (
+            field_of(operand.type, name, operand.type.element)
+            if isinstance(name, str)
+            else element_of(operand.type)
+        )
+        return CompiledExpression(source, type)
 
     def field(self, node: syntax.Field) -> CompiledExpression:
         self.scope.check_quotes(node)
@@ -599,7 +613,8 @@ class Compiler:
         if types and node.name.upper() not in types:
             names = ", ".join(name for name, _ in types.values())
             raise self.scope.error(node, f"there is no field {node.name!r}; the fields are {names}")
-        name, type = types.get(node.name.upper(), (node.name, UNKNOWN))
+        name, type = types.get(node.name.upper(), (node.name, None))
+        type = field_of(operand.type, name, type)
         return CompiledExpression(f"{self.value(item)}({operand.source}, {self.value(name)})", type)
 
     def array(self, node: syntax.MakeArray) -> CompiledExpression:
@@ -628,12 +643,17 @@ class Compiler:
         if call is not None and call.name in (FOR_EACH, "TRANSFORM", "FILTER"):
             pairs = zip(names.values(), call.arguments, strict=False)
             self._arrays |= {name: array for name, array in pairs if not isinstance(array, syntax.Lambda)}
+        if call is not None and not isinstance(array := call.arguments[0], syntax.Lambda):
+            element = element_of(self.compile(array).type)
+            self._elements[[*names.values()][-1]] = replace(UNKNOWN, holds=element.holds)
         self._locals.append(names)
         body = self.compile(node.body)
         self._locals.pop()
         return CompiledExpression(f"(lambda {', '.join(names.values())}: {body.source})", body.type)
 
     def call(self, node: syntax.Call) -> CompiledExpression:
+        if (ordered := with_order(node, lambda part: self.compile(part).type)) is not node:
+            return self.compile(ordered)
         given = list(node.arguments)
         if node.name in PATTERN_FIRST and len(given) > 1 and not isinstance(given[0], _CONSTANTS):
             given[:2] = given[1], given[0]  # Other databases take the string first.
@@ -645,6 +665,9 @@ class Compiler:
         given = list(map(self._fitted, given)) if built_in in _CALCULATIONS else given
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
+        for position in time_functions.TIME_ARGUMENTS.get(built_in, ()):
+            if position < len(given):
+                arguments[position] = self._checked_time(node, given[position], arguments[position])
         if built_in in _OF_NUMBERS:
             arguments = [self._as_number(argument, f"{name}(...)") for argument in arguments]
         function = find_function(node.name, [argument.type for argument in arguments])
@@ -666,8 +689,22 @@ class Compiler:
             source = f"{self.value(conversion.call)}({self.value(function.call)}, ({sources},){inputs})"
         return CompiledExpression(source, function.type, is_sure=is_sure)
 
+    def _checked_time(
+        self, call: syntax.Call, node: syntax.Expression, time: CompiledExpression
+    ) -> CompiledExpression:
+        """Apply `checked_time` to an argument, if it is an inferred column that has numbers."""
+        if not isinstance(node, syntax.Name) or any(node.name.upper() in names for names in self._locals):
+            return time
+        known = self.scope.find(node)
+        is_number = known.type.is_number or known.type.name == ANY
+        if not is_number or not may_be_other_number(known.expected or known.type) or is_in_milliseconds(node):
+            return time
+        label = self.value(f"{call.name}({known.name})")
+        source = f"{self.value(checked_time)}({time.source}, {label}, {call.at in self._tolerant_calls})"
+        return replace(time, source=source, has_null=True)
+
     def _as_number(self, argument: CompiledExpression, function: str) -> CompiledExpression:
-        if argument.type != STRING and not argument.may_be_anything:
+        if argument.type.name != "STRING" and not argument.may_be_anything:
             return argument
         source = f"{self.value(number_for)}({argument.source}, {self.value(function)})"
         return CompiledExpression(source, UNKNOWN)
@@ -720,7 +757,7 @@ class Compiler:
         if ANY in (left.name, right.name) or left.name == right.name or (left.is_number and right.is_number):
             return
         names = {left.name, right.name}
-        if names <= {"STRING", *MOMENTS, "TIME"}:
+        if names <= {"STRING", *MOMENTS, "TIME"} or names == {"STRING", "INTERVAL"}:
             return
         if names.intersection(MOMENTS) and names & {"BIGINT", "INTEGER"}:
             return  # The integers are epoch milliseconds, which a time of day lacks.

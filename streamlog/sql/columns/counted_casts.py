@@ -1,7 +1,5 @@
 """Casts and parsing functions that trace an invalid value to its record, to reject or count it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any

@@ -6,13 +6,11 @@ A fast form is used only for values of one exact Python type, and must give the 
 All other values, including NULL, go to the function itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from streamlog.dates import datetime
 from streamlog.sql.functions.regular_expressions import extractor
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.functions.time_functions import timestamp_formatter

@@ -5,8 +5,6 @@ for text because one file has only `NO`, or for numbers because only the first f
 gets that reading instead of an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import chain, combinations, islice

@@ -1,20 +1,21 @@
 """The right side of IN as a hash table, so that the cost for each row does not depend on its length."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from datetime import date, datetime, time
+from datetime import time, timedelta
 from decimal import Decimal
 from typing import Any, Final
 
-from streamlog.sql.functions.operators import is_in
+from streamlog.dates import date, datetime
+from streamlog.sql.functions.types import UNKNOWN, SqlType
+from streamlog.sql.functions.uuids import standard_uuids
 from streamlog.sql.typedefs import SqlValue
+lazy from streamlog.sql.functions.operators import is_in
 
 _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
     int: (int, float, Decimal),
     float: (int, float),
     Decimal: (int, Decimal),
-    **{kind: (kind,) for kind in (str, bytes, bool, date, datetime, time)},
+    **{kind: (kind,) for kind in (str, bytes, bool, date, datetime, time, timedelta)},
 }
 """For each type, the types for which Python's equality with it is also SQL's."""
 
@@ -22,7 +23,9 @@ _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
 class InValues:
     """The constant values on the right of IN."""
 
-    def __init__(self, values: Iterable[SqlValue]) -> None:
+    def __init__(self, values: Iterable[SqlValue], column: SqlType = UNKNOWN) -> None:
+        self.type = column
+        """The type of the subquery that the values come from."""
         by_type: dict[type, list[Any]] = {}
         for value in values:
             by_type.setdefault(type(value), []).append(value)
@@ -32,6 +35,10 @@ class InValues:
             for kind, some in by_type.items()
         }
         self._lookups: dict[type, tuple[frozenset[Any], list[Any]]] = {}
+
+    def with_standard_uuids(self) -> InValues:
+        """Return the same values with the standard spelling of each UUID."""
+        return InValues([*standard_uuids(self.values), *[None] * self._has_null], self.type)
 
     @property
     def values(self) -> list[SqlValue]:

@@ -1,7 +1,5 @@
 """Evaluate IN and correlated subqueries with hash lookups, so that their cost per row is constant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from streamlog.sql import syntax

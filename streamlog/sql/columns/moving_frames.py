@@ -5,8 +5,6 @@ quadratic for those whose state is much larger than their result, such as MEDIAN
 keep the current frame in a structure that rows enter and leave.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
@@ -21,7 +19,7 @@ from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.for_sql.aggregates import Aggregate, AggregateState
 from streamlog.streams.for_sql.rows import has_none
 
-Frame = tuple[int, int]
+type Frame = tuple[int, int]
 """The start and the exclusive end of a range of rows."""
 NARROW_ROWS: Final = 32
 """Frames of up to this many values are faster to aggregate separately."""

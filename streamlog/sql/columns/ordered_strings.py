@@ -1,7 +1,5 @@
 """The aggregate for `STRING_AGG(value, separator ORDER BY ...)` in a pull query."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from streamlog.sql import syntax

@@ -4,8 +4,6 @@ They give plausible but wrong dates, some of them only around New Year. Each rul
 each other, so a pattern that uses such a letter on purpose is accepted.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

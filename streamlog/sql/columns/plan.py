@@ -5,28 +5,28 @@ integer column without NULLs is compared with Python's native operators. If the 
 differ in type, the block is split by type, so that a row's result never depends on the other rows.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from functools import cached_property
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeGuard
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.membership import InSet, Lookup, SetCompiler
-from streamlog.sql.columns.ordered_strings import OrderedStrings, with_sort_keys
 from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
 from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, masked
 from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
-from streamlog.sql.functions.comparable_forms import DECLARED_UUID
+from streamlog.sql.functions.comparable_forms import DECLARED_UUID, TEXT_AS_UUID, TIME_ORDER
+from streamlog.sql.functions.held_types import has_held
 from streamlog.sql.functions.registry import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, DOUBLE, STRING, UNKNOWN, SqlType, promoted
 from streamlog.sql.lexer import error_at
@@ -44,15 +44,15 @@ from streamlog.sql.parsing.tree_transforms import (
 from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
 from streamlog.streams.for_sql.aggregates import Aggregate
 from streamlog.streams.for_sql.rows import col
+lazy from streamlog.sql.columns.held_values import sort_key, with_order
+lazy from streamlog.sql.columns.ordered_strings import OrderedStrings, with_sort_keys
 
-if TYPE_CHECKING:
-    from typing import TypeGuard
-
-WINDOW_COLUMNS: Final = ("windowstart", "windowend")
+WINDOW_COLUMNS: Final[tuple[str, str]] = ("windowstart", "windowend")
 """The columns that hold the bounds of a window, in milliseconds. The end is exclusive, except for sessions."""
 
 _PREDICATES: Final = (syntax.Between, syntax.In, syntax.Like, syntax.IsNull, syntax.IsDistinct, InSet)
 _BOOLEAN_OPERATORS: Final = ("AND", "OR", "=", "<>", "<", "<=", ">", ">=")
+_REPEATABLE: Final = (DECLARED_UUID, TEXT_AS_UUID, TIME_ORDER)
 _MISPLACED: Final = {
     **{name: f"{name} is not supported; {instead}" for name, instead in unsupported.FUNCTIONS.items()},
     **{name: f"{name} requires OVER (...)" for name in ("ROW_NUMBER", "RANK", "DENSE_RANK", "LAG", "LEAD")},
@@ -60,7 +60,7 @@ _MISPLACED: Final = {
     "LAST_VALUE": "LAST_VALUE requires OVER (...); as an aggregate, use LATEST_BY_OFFSET",
 }
 
-Named = tuple["str | None", str]
+type Named = tuple["str | None", str]
 """The source of a column and the column's name within that source."""
 
 
@@ -142,6 +142,14 @@ class ExpressionEvaluator:
     def check(self, expression: syntax.Expression) -> CompiledExpression:
         """Type-check an expression against these columns, and raise `SqlError` if it is invalid."""
         return SetCompiler(self.scope()).compile(expression)
+
+    def type_of(self, expression: syntax.Expression) -> SqlType:
+        return self.check(expression).type
+
+    @cached_property
+    def has_held_types(self) -> bool:
+        """Whether any column has strings that `held_values` must order."""
+        return any(map(has_held, self._columns.values()))
 
     def with_more(self, columns: Mapping[str, SqlType]) -> ExpressionEvaluator:
         """Return a new evaluator with additional columns."""
@@ -332,6 +340,33 @@ class Plan:
                 raise error_at(text, self.having.at, self.having.width, message)
         if self.qualify is not None:
             self._check_qualify(self.qualify)
+        if self.results.has_held_types:
+            self._order_held_values()
+
+    def _order_held_values(self) -> None:
+        """Apply `held_values` to ORDER BY and to the window functions."""
+        type_of = self.results.type_of
+
+        def change(node: syntax.Node) -> syntax.Node | None:
+            if not isinstance(node, syntax.Over):
+                return None
+            order = [replace(item, expression=sort_key(item.expression, type_of)) for item in node.order_by]
+            # The offsets of RANGE need the times themselves.
+            return with_order(
+                node if node.span is not None else replace(node, order_by=tuple(order)), type_of
+            )
+
+        def rewritten(expression: Any) -> Any:
+            has_over = any(isinstance(part, syntax.Over) for part in parts_of(expression))
+            return (
+                changed(expression, change) if has_over else expression
+            )  # EXPLODE needs its node to be kept.
+
+        for column in self.selected:
+            column.expression = rewritten(column.expression)
+        self.order = [sort_key(rewritten(expression), type_of) for expression in self.order]
+        self.distinct_on = list(map(rewritten, self.distinct_on))
+        self.qualify = self.qualify and rewritten(self.qualify)
 
     @property
     def _outputs(self) -> list[syntax.Expression]:
@@ -464,6 +499,12 @@ class Plan:
             types[f"group {number}"] = self.rows.check(grouping).type
 
         def change(node: syntax.Node) -> syntax.Node | None:
+            if is_aggregate(node) and self.rows.has_held_types:
+                for argument in node.arguments:
+                    self._reject_aggregates(argument)
+                node = with_order(node, self.rows.type_of)
+                if not is_aggregate(node):
+                    return replace(node, arguments=changed(node.arguments, change))
             known = fingerprint(node)
             if is_aggregate(node) and known not in computed:
                 computed[known] = name = f"aggregate {len(self.calls)}"
@@ -518,14 +559,23 @@ class Plan:
             if node.name in ("COUNT_IF", "BOOL_AND", "BOOL_OR") and types[0].name not in ("BOOLEAN", "ANY"):
                 message = f"{node.name} takes a condition, such as ms > 100, not {types[0]}"
                 raise error_at(self.text, argument.at, argument.width, message)
-            if about.takes_numbers and not types[-1].is_number and types[-1].name not in ("ANY", "BOOLEAN"):
+            if (
+                about.for_call(types, values).takes_numbers
+                and not types[-1].is_number
+                and types[-1].name not in ("ANY", "BOOLEAN")
+            ):
                 message = f"{node.name} takes numbers, not {types[-1]}"
-                message += "; convert strings with CAST(... AS DOUBLE)" if types[-1] == STRING else ""
+                message += "; convert strings with CAST(... AS DOUBLE)" if types[-1].name == "STRING" else ""
                 raise error_at(self.text, argument.at, argument.width, message)
         about = about.for_call(types, values)
         if node.order_by:
-            argument = with_sort_keys(node)
-            self._reject_aggregates(argument)
+            for item in node.order_by:
+                self._reject_aggregates(item.expression)
+            order = [
+                replace(item, expression=sort_key(item.expression, self.rows.type_of))
+                for item in node.order_by
+            ]
+            argument = with_sort_keys(replace(node, order_by=tuple(order)))
             self.rows.check(argument)
             return AggregateCall(
                 about, OrderedStrings(about.make(col, *values), node.order_by), (argument,), STRING
@@ -579,11 +629,11 @@ class Plan:
 
 def follow(
     text: str, query: syntax.Query, table: QueryInput, parameters: Parameters
-) -> tuple[list[str], Callable[[], Generator[list[Column]]]]:
+) -> tuple[dict[str, SqlType], Callable[[], Generator[list[Column]]]]:
     """Plan a push query that reads directly from its source.
 
     Returns:
-        The column names, and a generator function that yields the columns of each block of rows as it arrives.
+        The type of each column, and a generator function that yields the columns of each block of rows as it arrives.
     """
     plan = Plan(text, query, table, parameters)
     if query.partition_by:
@@ -594,7 +644,8 @@ def follow(
         for count, block in chosen_rows(plan, table, plan.rows.used(plan.inputs), follows=True):
             yield [plan.rows.compute(column.expression, block, count) for column in plan.selected]
 
-    return plan.names, blocks
+    types = (plan.rows.check(column.expression).type for column in plan.selected)
+    return dict(zip(plan.names, types, strict=True)), blocks
 
 
 def chosen_rows(
@@ -636,7 +687,7 @@ def is_repeatable(condition: syntax.Expression) -> bool:
     """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
     return not any(
         isinstance(part, (syntax.Cast, Lookup))
-        or (isinstance(part, syntax.Call) and part.name != DECLARED_UUID)
+        or (isinstance(part, syntax.Call) and part.name not in _REPEATABLE)
         for part in parts_of(condition)
     )
 

@@ -1,9 +1,6 @@
 """Resolve `key`, `value` and `headers` in a join, where a column of one source hides the others' pseudo-columns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -11,9 +8,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.inference import OVERRIDABLE
 from streamlog.sql.parsing.tree_transforms import changed
-
-if TYPE_CHECKING:
-    from streamlog.sql.columns.plan import QueryInput
+lazy from streamlog.sql.columns.plan import QueryInput
 
 
 def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[QueryInput]) -> syntax.Query:

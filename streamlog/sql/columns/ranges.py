@@ -6,15 +6,13 @@ The ranges may include rows that fail the condition, but never exclude a row tha
 to skip records, and the query still evaluates the whole condition on the rows that it reads.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
-from datetime import date
 from decimal import Decimal
 from functools import reduce
 from typing import Any, Final, Protocol, runtime_checkable
 
+from streamlog.dates import date
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import parse_constant
@@ -27,7 +25,7 @@ from streamlog.sql.parsing.tree_transforms import operands_of, parts_of
 from streamlog.sql.typedefs import SqlValue
 
 END: Final = 1 << 63
-Ranges = list[tuple[int, int]]
+type Ranges = list[tuple[int, int]]
 """Sorted, disjoint ranges. Each includes its start and excludes its end."""
 EVERYTHING: Final[Ranges] = [(-END, END)]
 

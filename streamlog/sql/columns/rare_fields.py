@@ -8,8 +8,6 @@ The error message then says so, and a quoted name is always searched in full.
 runs again if it finds any.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +15,6 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.client.reading.latest import selected
 from streamlog.client.topics.stored_rows import Check
 from streamlog.columns import Columns
 from streamlog.errors import SqlError
@@ -29,6 +26,8 @@ from streamlog.sql.columns.scan import read_ranges
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.parsing.tree_transforms import parts_of
+lazy from streamlog.client.reading.latest import selected
+lazy from streamlog.sql.columns.text_cells import with_text_cell
 
 SEARCHED_MAX: Final = 100_000
 """A topic with up to this many records is searched in full even for a likely misspelling."""
@@ -57,7 +56,7 @@ def with_rare_fields[T](
             else:
                 is_changed = sum(topic.look_at_all() for topic in topics) > 0
             if not is_changed:
-                raise
+                raise with_text_cell(error, text, query, topics) from None
 
 
 def find_hidden_fields(query: syntax.Query, topics: Sequence[TopicSource]) -> bool:

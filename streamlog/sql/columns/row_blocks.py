@@ -4,21 +4,15 @@ A block's rows never change, so queries read it without a lock. A change makes a
 and decodes only the changed rows of each when it is next used.
 """
 
-from __future__ import annotations
-
 from array import array
-from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from sys import getsizeof
-from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct
 
 from streamlog.client.topics.stored_rows import offsets_and_times
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
+lazy from streamlog.columns import Columns
 
 BLOCK_ROWS = 4_096
 """The most rows in a block. Tests lower it."""
@@ -26,30 +20,16 @@ PATCHES_MAX: Final = 64
 """The number of changed rows above which a block is decoded again. Finding each takes a search."""
 ROW_BYTES: Final = 80
 """The memory of a row without columns: four list entries, and one in the table's dict of blocks."""
-MAP_BYTES: Final = 110
-"""The memory of a row in a map from values to rows."""
-Unpack = Callable[[int, Sequence[bytes], Sequence[bytes]], "Columns"]
+type Unpack = Callable[[int, Sequence[bytes], Sequence[bytes]], "Columns"]
 """Takes a partition, keys and their packed rows, and returns the records."""
-Decode = Callable[["Columns"], Sequence[Any] | None]
+type Decode = Callable[["Columns"], Sequence[Any] | None]
 """Returns a value for each record, or None if the values must not be kept."""
-
-
-class _Map(Struct):
-    """The indexes that have each value of a column, or have had it. Successive versions of a block share it."""
-
-    first: dict[Any, list[int]]
-    """The ascending indexes when the map was made."""
-    later: dict[Any, list[int]]
-    """The indexes that any version has set since. Threads only append to it."""
 
 
 class _Column(Struct):
     values: list[Any]
     stale_keys: frozenset[bytes]
     size_bytes: int
-    rows_by_value: _Map | None = None
-    mapped_rows: int = 0
-    kinds: frozenset[type] = frozenset()
 
 
 class RowBlock:
@@ -107,10 +87,7 @@ class RowBlock:
                 block.oldest_ms = min(block.oldest_ms, block.times[index])
         deleted = {key for key, row in changes.items() if row is None}
         for name, (old, values, stale_keys) in columns.items():
-            rows_by_value = None if deleted or old.mapped_rows > 2 * BLOCK_ROWS else old.rows_by_value
-            block._columns[name] = _Column(
-                values, stale_keys - deleted, old.size_bytes, rows_by_value, old.mapped_rows, old.kinds
-            )
+            block._columns[name] = _Column(values, stale_keys - deleted, old.size_bytes)
         return block
 
     def column(self, name: Hashable, decode: Decode, keeps: bool) -> list[Any] | None:
@@ -128,21 +105,16 @@ class RowBlock:
             return None
         if known is None or rows is None:
             values = _shared(decoded) if str in kinds else list(decoded)
-            self._columns[name] = _Column(values, frozenset(), _size_of(values), kinds=kinds)
+            self._columns[name] = _Column(values, frozenset(), _size_of(values))
             return values
-        values, rows_by_value = known.values[:], known.rows_by_value
+        values = known.values[:]
         size_bytes = known.size_bytes
         for row, value in zip(rows, decoded, strict=True):
             values[row] = value
-            if rows_by_value is not None:
-                rows_by_value.later.setdefault(value, []).append(row)
         size_bytes += sum(
             getsizeof(value) - getsizeof(known.values[row]) for row, value in zip(rows, decoded, strict=True)
         )
-        mapped_rows = known.mapped_rows + len(rows)
-        self._columns[name] = _Column(
-            values, frozenset(), size_bytes, rows_by_value, mapped_rows, known.kinds | kinds
-        )
+        self._columns[name] = _Column(values, frozenset(), size_bytes)
         return values
 
     def current_column(self, name: Hashable) -> list[Any] | None:
@@ -150,40 +122,9 @@ class RowBlock:
         known = self._columns.get(name)
         return None if known is None or known.stale_keys else known.values
 
-    def has_map(self, name: Hashable) -> bool:
-        return (column := self._columns.get(name)) is not None and column.rows_by_value is not None
-
-    def add_map(self, name: Hashable) -> None:
-        """Map the values of a current column to its rows."""
-        if (column := self._columns.get(name)) is not None and not column.stale_keys:
-            rows_by_value: dict[Any, list[int]] = {}
-            for row, value in enumerate(column.values):
-                rows_by_value.setdefault(value, []).append(row)
-            column.rows_by_value, column.mapped_rows = _Map(rows_by_value, {}), len(column.values)
-
-    def rows_with(self, name: Hashable, wanted: Sequence[Any]) -> list[int] | None:
-        """Return the ascending indexes that may have one of some values of one type.
-
-        Return None if the column has no map, or has another type too, which SQL may convert.
-        """
-        column = self._columns.get(name)
-        if column is None or column.stale_keys or (rows_by_value := column.rows_by_value) is None:
-            return None
-        if not column.kinds <= {type(wanted[0]), NoneType}:
-            return None
-        first, later = rows_by_value.first, rows_by_value.later
-        if len(wanted) == 1 and wanted[0] not in later:
-            return first.get(wanted[0], [])
-        rows = sorted(set().union(*(some.get(value, ()) for some in (first, later) for value in wanted)))
-        return rows[: bisect_left(rows, len(self.keys))]
-
     def size_of(self, name: Hashable) -> int:
-        """Return the approximate memory of a column and its map."""
-        column = self._columns.get(name)
-        if column is None:
-            return 0
-        distinct = 0 if column.rows_by_value is None else len(column.rows_by_value.first)
-        return column.size_bytes + (distinct and MAP_BYTES * distinct + 40 * column.mapped_rows)
+        """Return the approximate memory of a column."""
+        return 0 if (column := self._columns.get(name)) is None else column.size_bytes
 
     def drop(self, name: Hashable) -> None:
         self._columns.pop(name, None)

@@ -11,33 +11,32 @@ the first possible offset through the end of the partition. That record can also
 with several is restricted only by time. `pull.key_lookup` handles conditions on the key.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from itertools import starmap
+from typing import Final
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.reading.latest import selected
 from streamlog.client.reading.record_decoder import AS_STORED
 from streamlog.client.topics.stale_reads import await_own_outputs
+from streamlog.client.topics.stored_rows import Check
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
-from streamlog.sql.columns.cached_scan import CachedScan, Equality
+from streamlog.sql import provenance
 from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
-from streamlog.sql.columns.table_cache import Snapshot
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.typedefs import Block
 from streamlog.streams.for_sql.rows import running_max
-
-if TYPE_CHECKING:
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.columns.rare_fields import NewFields
-    from streamlog.sql.pull.key_lookup import KeyLookup
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.reading.latest import selected
+lazy from streamlog.sql.columns.cached_scan import CachedScan, Equality, joined
+lazy from streamlog.sql.columns.rare_fields import NewFields
+lazy from streamlog.sql.columns.table_cache import Snapshot
+lazy from streamlog.sql.pull.key_lookup import KeyLookup
 
 BLOCK_RECORDS: Final = 2_000
 """The size of a block. Its decoded values should fit in the CPU's cache, since a query passes over them repeatedly."""
@@ -50,7 +49,7 @@ ROW_ORDER: Final = "row order"
 _ORDERING: Final = ("rowtime", "rowpartition")
 WRITE_ORDER: Final = (*_ORDERING, "rowoffset")
 """The columns that sort the rows of a table by their latest records."""
-Select = Callable[[Block, int], Sequence[int]]
+type Select = Callable[[Block, int], Sequence[int]]
 """Takes a block and its size, and returns the indexes of the rows to keep."""
 
 
@@ -87,13 +86,22 @@ class Scan:
         """The keys to which the query's condition limits the rows."""
         self.equalities: Callable[[], Sequence[Equality]] = tuple
         """Returns the values to which the condition limits some columns."""
+        self._has_read_cache = False
 
     @property
     def is_indexed(self) -> bool:
         """Whether the lookup can replace the scan, because nothing else selects the records."""
+        return self.lookup is not None and self.lookup.is_indexed and self._is_unrestricted
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether the last pass has read a table's rows from memory, and nothing else selects the records."""
+        return self._has_read_cache and self._is_unrestricted
+
+    @property
+    def _is_unrestricted(self) -> bool:
         is_whole = all(ranges == EVERYTHING for ranges in self._ranges.values())
-        has_index = self.lookup is not None and self.lookup.is_indexed
-        return has_index and is_whole and self.topic.current_rows is None
+        return is_whole and self.topic.current_rows is None
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -118,14 +126,11 @@ class Scan:
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         if self._has_order and ROW_ORDER in names:
             return self._with_order(names)
-        new_fields = self._new_fields
-        if new_fields is not None and not (new_fields.has_star and set(self.shown) <= set(names)):
-            new_fields = None
-        if (snapshot := self._cached_rows(names)) is not None:
-            inspections = self.topic.hidden_field_search(names)
-            inspections += [] if new_fields is None else [(new_fields.check.name, new_fields.finds_nothing)]
-            equalities = [equality for equality in self.equalities() if equality[0] in names]
-            return CachedScan(snapshot, self.topic).blocks(names, equalities, inspections)
+        new_fields = self.new_fields_for(names)
+        blocks = self._from_copy(names, new_fields) if self._may_use_copy(names) else None
+        self._has_read_cache = blocks is not None
+        if blocks is not None:
+            return blocks
 
         def read(fields: set[str]) -> Iterator[Columns]:
             parts = self._selected(fields if new_fields is None else fields | {"headers"}, names, new_fields)
@@ -136,16 +141,48 @@ class Scan:
 
         return self.topic.blocks(names, read=read)
 
-    def _cached_rows(self, names: Sequence[str]) -> Snapshot | None:
-        """Return the rows of a table from memory, unless a lookup finds them or the query needs the log."""
+    def new_fields_for(self, names: Sequence[str]) -> NewFields | None:
+        """Return the collector that must inspect the records, if the named columns are those of a `*`."""
+        new_fields = self._new_fields
+        has_star = new_fields is not None and new_fields.has_star and set(self.shown) <= set(names)
+        return new_fields if has_star else None
+
+    def _may_use_copy(self, names: Sequence[str]) -> bool:
+        """Return whether to read a table from memory, because no lookup finds its rows and it needs no log."""
         topic = self.topic
         if not topic.is_table or topic.shows_headers(names):
-            return None
+            return False
         if topic.current_rows is not None:
-            return topic.current_rows if isinstance(topic.current_rows, Snapshot) else None
-        if self.is_indexed and self.lookup is not None and self.lookup.keys() is not None:
+            return isinstance(topic.current_rows, Snapshot)
+        return not self.is_indexed or self.lookup is None or self.lookup.keys() is None
+
+    def _from_copy(
+        self, names: Sequence[str], new_fields: NewFields | None
+    ) -> Iterator[tuple[int, Block]] | None:
+        """Read at least the rows that satisfy the condition from this process's copy of the table, if it has one."""
+        topic = self.topic
+        equalities = [equality for equality in self.equalities() if equality[0] in names]
+        if equalities and (parts := self.rows_with(names, equalities)) is not None:
+            return self._in_one_block(parts, names)
+        snapshot = topic.current_rows if isinstance(topic.current_rows, Snapshot) else topic.cached_rows()
+        if snapshot is None:
             return None
-        return topic.cached_rows()
+        inspections = topic.hidden_field_search(names)
+        inspections += [] if new_fields is None else [(new_fields.check.name, new_fields.finds_nothing)]
+        return CachedScan(snapshot, topic).blocks(names, inspections)
+
+    def rows_with(self, names: Sequence[str], equalities: Sequence[Equality]) -> list[Columns] | None:
+        """Return the result of `TopicSource.rows_with` for a query of the named columns."""
+        checks = list(starmap(Check, self.topic.hidden_field_search(names)))
+        if (new_fields := self.new_fields_for(names)) is not None:
+            checks.append(new_fields.check)
+        return self.topic.rows_with(equalities, checks)
+
+    def _in_one_block(self, parts: list[Columns], names: Sequence[str]) -> Iterator[tuple[int, Block]]:
+        if parts:
+            pieces = [(part.partition, part.offsets, self.topic.block(part, names)) for part in parts]
+            yield sum([len(part.offsets) for part in parts]), joined(self.topic.name, pieces)
+        provenance.announce(None)
 
     def _with_order(self, names: Sequence[str]) -> Iterator[tuple[int, Block]]:
         partitions = self.topic.partitions
@@ -182,7 +219,7 @@ class Scan:
             needs_scan = topic.is_table and (
                 topic.shows_headers(names) or (new_fields and topic.follows_registry)
             )
-            if self.is_indexed and not needs_scan:
+            if self.is_indexed and not needs_scan and topic.loaded_records is None:
                 found = lookup.indexed(keys, fields, None if new_fields is None else new_fields.check)
                 if found is not None:
                     return found

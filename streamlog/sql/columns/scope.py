@@ -1,7 +1,5 @@
 """Resolve the column names in an expression, and describe compiled expressions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

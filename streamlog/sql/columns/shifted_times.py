@@ -1,17 +1,11 @@
 """Keep a query from converting the times of log lines to UTC a second time."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.errors import SqlError
 from streamlog.errors.schemas import as_mistake
 from streamlog.files.log_zones import zones_of
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
+lazy from streamlog.columns import Columns
 
 
 def shifts_time(query: syntax.Query, source: syntax.TableReference) -> bool:

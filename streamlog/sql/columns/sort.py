@@ -1,14 +1,12 @@
 """Sort and group rows that are stored as columns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from datetime import date
 from decimal import Decimal
 from operator import ne
 from types import NoneType
 from typing import Any, Final
 
+from streamlog.dates import date
 from streamlog.sql import syntax
 from streamlog.sql.columns.vectors import is_known_uniform
 from streamlog.sql.functions.identity import are_several, kinds_of, with_one_nan, written_out

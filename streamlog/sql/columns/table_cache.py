@@ -8,11 +8,9 @@ Invariants:
  3. It uses only the memory that the copy leaves, and the copy drops it to make room.
 """
 
-from __future__ import annotations
-
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,12 +22,11 @@ from streamlog.sql.columns import row_blocks
 from streamlog.sql.columns.row_blocks import ROW_BYTES, RowBlock
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.record_batches import latest_records
-
-if TYPE_CHECKING:
-    from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.core.replica.replica import ReplicaState
+lazy from streamlog.record import Headers
 
 ALIAS_BYTES: Final = 300
-Identify = Callable[[Columns], Sequence[bytes | None] | None]
+type Identify = Callable[[Columns], Sequence[bytes | None] | None]
 """Returns bytes that are equal for equal keys, or None if the keys themselves are."""
 
 
@@ -74,8 +71,6 @@ class TableCache:
         """The memory that the copy leaves."""
         self.is_usable = True
         """False if the table has records that only a scan reads correctly."""
-        self.comparisons: Counter[Hashable] = Counter()
-        """The number of queries that have compared each column for equality."""
         self._starts = [view.log_start_offset for view in views]
         self._slots: dict[int, list[_Slot]] = defaultdict(list)
         self._slot_of: dict[bytes, _Slot] = {}
@@ -105,8 +100,7 @@ class TableCache:
         keys = rows.take_changed_keys()
         headers = rows.distinct_headers[self._checked_headers :]
         self._checked_headers += len(headers)
-        # The type of an undecided CSV column depends on other records.
-        if rows.has_keyless_records or any((types := types_of(one)) and types.undecided for one in headers):
+        if rows.has_keyless_records or has_undecided_types(headers):
             self.is_usable = False
         if has_captured_keys and not object_keys.are_of_one_table(keys if self._is_loaded else rows.keys()):
             self.is_usable = False
@@ -197,6 +191,11 @@ class TableCache:
             if key is not None and key != identity:
                 self._aliases.setdefault(identity, set()).add(key)
         return identities
+
+
+def has_undecided_types(headers: Iterable[Headers]) -> bool:
+    """Return whether one of some records has a CSV column whose type depends on other records."""
+    return any((types := types_of(one)) and types.undecided for one in filter(None, headers))
 
 
 def _parts_of(rows: StoredRows, keys: set[bytes]) -> list[Columns]:

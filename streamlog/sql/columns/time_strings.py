@@ -7,13 +7,12 @@ comparison are converted to one spelling, whose text order is the time order:
     2024-01-01T00:00:00Z            2024-01-01
 """
 
-from __future__ import annotations
-
 import re
-from datetime import date, timedelta
+from datetime import timedelta
 from functools import lru_cache
 from typing import Final
 
+from streamlog.dates import date
 from streamlog.sql.conversions import is_strict
 from streamlog.sql.functions.operators import check_date_format
 from streamlog.sql.functions.timestamps import to_timestamp

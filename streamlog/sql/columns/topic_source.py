@@ -12,83 +12,97 @@ name, in any letter case. An inferred field replaces only `key`, `value` and `he
 other pseudo-column gets a suffix, as in `rowtime_field`.
 
 Invariants:
- 1. Reading a malformed record never fails a pull query. A value that does not fit its column is returned as it was
-    written, or in ksqlDB's dialect as NULL.
- 2. A persistent query rejects such a record. All values that become NULL are reported to `conversions`.
+ 1. A record that cannot be decoded fails a pull query, and a value that does not fit its column is returned as it was
+   written. In ksqlDB's dialect, both are NULL.
+2. A persistent query rejects such records. All values that become NULL are reported to `conversions`.
  3. Only the fields that a query refers to are decoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster_core import backend_of
+from streamlog.client.cluster_core import backend_of, runtime_of
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.declarations.descriptions import source_tables_of
 from streamlog.client.reading.committed_records import with_later_records
 from streamlog.client.reading.completed_rows import with_added_columns
 from streamlog.client.reading.duplicates import without_duplicates
-from streamlog.client.reading.latest import selected_records
+from streamlog.client.reading.record_decoder import AS_STORED, Spelling
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.services.schema_presence import may_have_schemas
-from streamlog.client.services.staleness import AddedPartitions
 from streamlog.client.topics.stale_reads import await_own_outputs
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.columns import Columns
-from streamlog.files.container_logs import unwrapped
+from streamlog.files.column_states import TEXT_COLUMN
+from streamlog.files.column_types import types_of
 from streamlog.files.json_logs import LOG_FIELDS
 from streamlog.files.source_tables import AddedColumns, SourceColumn, SourceTable, example_row
 from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
-from streamlog.sql.columns.cached_scan import Inspection, snapshot_of
-from streamlog.sql.columns.shifted_times import check_not_converted
-from streamlog.sql.columns.table_cache import Snapshot
+from streamlog.sql.columns.computed_fields import ComputedFields, Needs
 from streamlog.sql.conversions import CHANGED, TRY_CAST, UNDECODABLE, is_strict, reject, report_nulls
-from streamlog.sql.formats import object_keys, typed_json
-from streamlog.sql.formats.column_decoders import ColumnLoss, Report, ignore_losses
-from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, check_unit, check_zone, milliseconds
+from streamlog.sql.execution import current_moment
+from streamlog.sql.formats.column_decoders import ColumnLoss, Report, conformed, ignore_losses
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
 from streamlog.sql.formats.log_values import JsonLogValues, LineValues, json_lines, nested_json
-from streamlog.sql.formats.record_batches import (
+from streamlog.sql.formats.value_formats import JsonValues, ValueDecoder
+from streamlog.sql.functions.held_types import RAW_UUID, STANDARD_UUID, UUID_KEY, actual_of, holding
+from streamlog.sql.functions.identity import written_out
+from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, UUID, SqlType
+from streamlog.sql.lexer import quoted
+from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
+from streamlog.sql.typedefs import Block, Column, RowStruct
+from streamlog.streams.for_sql.programs import SourceNode
+from streamlog.streams.for_sql.rows import TimeRule, col
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.reading.latest import selected_records
+lazy from streamlog.client.reading.newest_record import newest_record
+lazy from streamlog.client.services.staleness import AddedPartitions
+lazy from streamlog.client.topics.moments import Moment
+lazy from streamlog.client.topics.stored_rows import Check, EarlierRows
+lazy from streamlog.files.container_logs import unwrapped
+lazy from streamlog.schemas.frames import self_contained
+lazy from streamlog.sql.columns.cached_scan import Equality, Inspection
+lazy from streamlog.sql.columns.shifted_times import check_not_converted
+lazy from streamlog.sql.columns.table_cache import Snapshot
+lazy from streamlog.sql.columns.table_copy import TableCopy, spelling_of
+lazy from streamlog.sql.formats import object_keys, schema_sample, typed_json
+lazy from streamlog.sql.formats.event_time import (
+    ColumnTimeRule,
+    EventTime,
+    check_unit,
+    check_zone,
+    milliseconds,
+)
+lazy from streamlog.sql.formats.record_batches import (
     captured_rows,
     header_column,
     latest_records,
     metadata_column,
     with_origins,
 )
-from streamlog.sql.formats.split_columns import check_spellings
-from streamlog.sql.formats.value_formats import JsonValues, ValueDecoder
-from streamlog.sql.functions.identity import written_out
-from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
-from streamlog.sql.functions.zone_marks import is_marking
-from streamlog.sql.syntax import JSON_SUFFIX, LINE_SUFFIX
-from streamlog.sql.typedefs import Block, Column, RowStruct
-from streamlog.streams.for_sql.deployment import read_committed
-from streamlog.streams.for_sql.programs import AnyStream, SourceNode
-from streamlog.streams.for_sql.rows import Format, TimeRule, col, described, format_of
-from streamlog.values.fitting import letters_of
+lazy from streamlog.sql.formats.schema_sample import SchemaSample
+lazy from streamlog.sql.formats.split_columns import check_spellings
+lazy from streamlog.sql.formats.text_values import text_values, with_regular_values
+lazy from streamlog.sql.persistent.catalogue.described import Reading
+lazy from streamlog.sql.persistent.catalogue.keys import KeyLayout
+lazy from streamlog.streams.for_sql.deployment import read_committed
+lazy from streamlog.streams.for_sql.programs import AnyStream, Batch, Stream, Streams
+lazy from streamlog.streams.for_sql.rows import Format, described, format_of
+lazy from streamlog.values.fitting import letters_of
+lazy from streamlog.values.output_types import OutputTypes
+lazy from streamlog.values.shapes import TypeShape
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.formats.schema_sample import SchemaSample
-    from streamlog.sql.persistent.catalogue.described import Reading
-    from streamlog.sql.persistent.catalogue.keys import KeyLayout
-    from streamlog.streams.for_sql.programs import Batch, Stream, Streams
-    from streamlog.values.output_types import OutputTypes
-    from streamlog.values.shapes import TypeShape
-
-
-Read = Callable[[set[str]], Iterator[Columns]]
+type Read = Callable[[set[str]], Iterator[Columns]]
 """Yields records with the given fields."""
 
 OF_RECORDS: Final[dict[str, SqlType]] = {
@@ -108,6 +122,8 @@ _RECORD_FIELDS: Final = {
     "key": "key", "rowkey": "key", "value": "value", "rowvalue": "value", "headers": "headers",
     "rowtime": "timestamp", "rowoffset": "offset", "rowpartition": "partition",
 }  # fmt: skip
+_OF_WHOLE_RECORDS: Final = ("the value", "the key")
+"""The starts of the reports about records that cannot be decoded."""
 _POSITIONS: Final = ("timestamp", "offset", "partition")
 
 
@@ -115,7 +131,7 @@ class TopicLayout(msgspec.Struct):
     """The schema of a topic, which maps the parts of its records to columns."""
 
     values: ValueDecoder
-    keys: KeyLayout | None = None
+    keys: "KeyLayout | None" = None
     """The columns that are stored in the record keys."""
     is_table: bool = False
     """Whether only the latest record for each key is a row."""
@@ -127,12 +143,37 @@ class TopicLayout(msgspec.Struct):
     """The name of the declared stream or table."""
     key_times: ValueDecoder | None = None
     """The decoder of the times in the key that the values repeat. Only those copies have a zone."""
+    actual_types: Mapping[str, SqlType] = {}
+    """See `CatalogueEntry.actual_types`."""
 
 
 class TopicSource:
     """A topic as the input of a query."""
 
     _after_poll: Callable[[], None] | None = None
+    _has_shared_sample = False
+    _is_pushed = False
+    """Whether a push query follows the topic."""
+    shifts_time = False
+    """Whether the query converts `time` from a local zone."""
+    zoned_time: tuple[EventTime, str] | None = None
+    """The column that feeds windows with a time zone, and that zone."""
+    check_keys: Callable[[list[bytes | None]], None] | None = None
+    """A check of the keys in each batch of a persistent or push query."""
+    output_types: OutputTypes | None = None
+    """The types that an application writes to the topic, as far as the query uses them."""
+    remembered_types: Mapping[str, SqlType] | None = None
+    """The `inferred_types` of a stored query."""
+    uuid_text: SqlType | None = None
+    """For a query that reads the actual types as strings, what its UUIDs hold; see `held_types`."""
+    keeps_event_time = False
+    """Whether the strings of the event-time column must stay plain, because a persistent query orders them."""
+    tried_columns: Collection[str] = ()
+    """The names, in upper case, that the query uses only in TRY_CAST, which asks for NULL."""
+    max_ahead_ms: int | None = None
+    keeps_copies = False
+    """Whether resent dead letters are rows in addition to their originals."""
+    _actual_types: Mapping[str, SqlType] = {}
 
     def __init__(
         self,
@@ -150,6 +191,7 @@ class TopicSource:
         reading: Reading | None = None,
         rare_columns: Mapping[str, SqlType] | None = None,
         line_use: object = None,
+        truncates: bool = False,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -167,22 +209,17 @@ class TopicSource:
             reading: The topic's description, if it has one and no declared schema.
             rare_columns: The `rare_columns` that the query had when it was created.
             line_use: The `line_use` that the query had when it was created.
+            truncates: Whether the query keeps the rule `semantics.TRUNCATED_QUOTIENTS`.
         """
         self.reading = reading
+        self.needs: Needs | None = None
+        """What the pull query that reads this source needs; see `computed_fields`."""
         self.declaration: object = None
         """The catalogue's declaration from which `layout` was made."""
         self._example: Columns | None = None
         """The first record of the sample."""
-        self.shifts_time = False
-        """Whether the query converts `time` from a local zone."""
         self.may_store_lines = not is_stored or line_use is not None
         """Whether the rows that a query keeps in its state may have the hidden columns of JSON lines."""
-        self.zoned_time: tuple[EventTime, str] | None = None
-        """The column that feeds windows with a time zone, and that zone."""
-        self.check_keys: Callable[[list[bytes | None]], None] | None = None
-        """A check of the keys in each batch of a persistent or push query."""
-        self.output_types: OutputTypes | None = None
-        """The types that an application writes to the topic, as far as the query uses them."""
         self._entire_values: ValueDecoder | None = None
         self.described_keys = None if reading is None else reading.key_layout()
         """The layout that decodes the pseudo-column `key`, if the description gives it one."""
@@ -204,15 +241,10 @@ class TopicSource:
         """For the result of a query, the value column that the query also writes as the record key."""
         self.is_ksqldb = False
         """Whether the query reads it in ksqlDB's dialect; see `Planner.is_ksqldb`."""
-        self.tried_columns: Collection[str] = ()
-        """The names, in upper case, that the query uses only in TRY_CAST, which asks for NULL."""
-        self.max_ahead_ms: int | None = None
         self.joined_partitions = partitions
         """The partition count that joins are planned for. A stored query keeps it when the topic grows."""
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
-        self.keeps_copies = False
-        """Whether resent dead letters are rows in addition to their originals."""
         self._text_columns: dict[str, str | None] = {}
         """The field of each hidden column that holds unparsed CSV cells, or None for the entire value."""
         self._json_columns: dict[str, str | None] = {}
@@ -222,7 +254,13 @@ class TopicSource:
         if cluster is not None and (reading is None or not reading.has_structured_values):
             read_lines = partial(read_committed, cluster, topic, fields=("value", "headers"))
         self._inference = Inference(
-            self._topic_types, remembered, is_stored, reading is not None, read_lines, line_use == "log"
+            self._topic_types,
+            remembered,
+            is_stored,
+            reading is not None,
+            read_lines,
+            line_use == "log",
+            truncates,
         )
         self.log_reader = self._inference.log_reader
         self.log_reader.with_metadata = self._with_metadata
@@ -235,8 +273,6 @@ class TopicSource:
         self.registered: SchemaSample | None = None
         """The registered data in the sample, or None if there can be none."""
         if layout is None and cluster is not None and may_have_schemas(cluster):
-            from streamlog.sql.formats import schema_sample
-
             self.registered = schema_sample.SchemaSample(cluster, topic, value_version)
         if layout is None:
             self._sample()
@@ -277,6 +313,46 @@ class TopicSource:
         known |= dict.fromkeys(self._json_columns, UNKNOWN)
         self.columns: dict[str, SqlType] = {name: known[name] for name in (*layout.shown, *known)}
         """All columns that a query can refer to, with their types."""
+        self._parsed: dict[str, SqlType] = {}
+        """The columns whose decoders give strings that must still be converted, with their types."""
+        for name, actual in {**self.inferred_types, **self._actual_types}.items():
+            if name in self.columns:
+                self._give_type(name, actual)
+        declared = None if self.described_keys is None or self.uuid_text else self.described_keys.declared
+        parts = () if declared is None else declared.inexact_parts
+        for name in ("key", "rowkey") if any(part.kind != "double" for part in parts) else ():
+            if name in self._pseudo and self._pseudo[name].contains("ANY"):
+                self.columns[name] = replace(self.columns[name], inexact_parts=parts)
+        if self.is_declared and not layout.values.is_result:
+            self._parsed |= {name: UUID for name, type in self._in_values.items() if type == UUID}
+
+    def _give_type(self, name: str, actual: SqlType) -> None:
+        own = self.columns[name]
+        is_event_time = self.event_time is not None and name.upper() == self.event_time.column.upper()
+        if is_event_time and self.keeps_event_time and (self.uuid_text or actual.holds):
+            return
+        if self.uuid_text is None:
+            held = holding(own, actual)
+            # An import writes the decimals of an untyped class as numbers.
+            self.columns[name] = actual if own.is_number and actual.is_number else actual_of(held)
+            if self.columns[name] != held:
+                self._parsed[name] = self.columns[name]
+        elif self.key_column(name) is None or self.uuid_text == RAW_UUID:
+            self.columns[name] = holding(own, actual, self.uuid_text)
+        else:  # The writers of a described key all spell it in the same way.
+            self.columns[name] = holding(own, actual, UUID_KEY if self.reading is None else STANDARD_UUID)
+
+    def use_actual_types(self, types: Mapping[str, SqlType]) -> None:
+        """Give the strings in some columns their actual types; see `catalogue.actual_types`."""
+        self._actual_types = types
+        self._use(self._layout)
+
+    @property
+    def inferred_types(self) -> Mapping[str, SqlType]:
+        """The actual types of strings that the records show, or that the query which writes them has stored."""
+        if self.remembered_types is not None:
+            return self.remembered_types
+        return self._layout.actual_types if self.is_declared else self._inference.actual_types
 
     def _is_hidden(self, field: str) -> bool:
         """Return whether a pseudo-column takes precedence over a field of the same name."""
@@ -286,8 +362,18 @@ class TopicSource:
         """Return whether a column was inferred from CSV cells, whose text `text_column` can provide."""
         type = self.columns[column]
         values = self._layout.values
+        if self.is_declared or column in self._parsed:
+            return column in self._parsed and column in self._in_values and type.is_from_text
         is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
-        return column not in self._pseudo and (type.is_from_text or (is_csv and type.name == "BOOLEAN"))
+        return (
+            self._field(column) == "value"
+            and column not in self._pseudo
+            and (type.is_from_text or (is_csv and type.name == "BOOLEAN"))
+        )
+
+    def has_become_text(self, column: str) -> bool:
+        """Return whether the newest CSV files of the topic have made a column text."""
+        return self._topic_types.state(column) == TEXT_COLUMN
 
     def is_json_line(self, column: str) -> bool:
         """Return whether a column is the entire value of JSON objects, whose text `text_column` can provide."""
@@ -370,6 +456,16 @@ class TopicSource:
         return self._layout.is_table
 
     @property
+    def can_expire(self) -> bool:
+        """Whether a table's rows end with the retention of its topic. Those of a query's result do not."""
+        return not self._layout.values.is_result
+
+    @property
+    def shows_zones(self) -> bool:
+        """Whether its times are aware in results. In ksqlDB's dialect, only those of classes and queries are."""
+        return not self.is_ksqldb or self._layout.values.is_result or self.has_described_columns
+
+    @property
     def has_keys(self) -> bool:
         """Whether any sampled record has a key, or the topic was declared with a key format."""
         reading = self.reading
@@ -377,6 +473,12 @@ class TopicSource:
             reading is not None and reading.description.is_declared and reading.key_format != "bytes"
         )
         return self._inference.has_keys or is_declared
+
+    @property
+    def needs_window(self) -> bool:
+        """Whether a constant can equal `key` only if it ends with a window. A stored query is not checked."""
+        key = None if self.reading is None else self.reading.description.key
+        return key is not None and key.window_ms is not None and not self._is_stored
 
     @property
     def has_registered_keys(self) -> bool:
@@ -429,6 +531,10 @@ class TopicSource:
                 if field in self._parts_with_schemas:
                     fields.add("headers")
         return fields
+
+    def stored_fields(self, names: Iterable[str]) -> set[str]:
+        """Return the fields with which records must be read to decode the named columns."""
+        return self._fields(names) - {"offset", "partition"}
 
     @property
     def _parts_with_schemas(self) -> list[str]:
@@ -603,10 +709,18 @@ class TopicSource:
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:
                 self._inference.add_later_files()
+                self._add_newest_types()
                 break
         self._add_source_columns(has_records=seen > 0)
         self._inference.end_sample()
         self._use_inferred()
+
+    def _add_newest_types(self) -> None:
+        """Infer from the last imported row too. Earlier releases did not note durations and UUIDs in its header."""
+        if self.cluster is not None and self._inference.has_native_rows and not self._is_stored:
+            row = newest_record(self.cluster, self.name)
+            if types := None if row is None else types_of(row.headers):
+                self._inference.add_text_types(types)
 
     def _use_known_sample(self) -> bool:
         """Skip the sampling of a table whose last sample had only the described fields. Return whether it was."""
@@ -625,8 +739,23 @@ class TopicSource:
         assert self.cluster is not None
         return backend_of(self.cluster).topic(self.name).topic_id
 
-    def cached_rows(self) -> Snapshot | None:
-        """Return a table's current rows from this process's copy, unless this is its first scan or it needs one."""
+    @property
+    def moment(self) -> Moment | None:
+        """The moment of the pull query that is reading the topic."""
+        return None if self._is_stored else current_moment.get()
+
+    @property
+    def earlier_rows(self) -> EarlierRows | None:
+        """The topic's offsets and rows at that moment."""
+        return None if (moment := self.moment) is None else moment.of(self.name)
+
+    @property
+    def loaded_records(self) -> list[Columns] | None:
+        """The records of that moment if it has them in memory, in which case nothing else may be read."""
+        return None if (moment := self.moment) is None else moment.loaded(self.name)
+
+    def _copy(self) -> TableCopy | None:
+        """Return this process's copy of a table, unless this is its first scan or it needs one."""
         layout = self._layout
         values = layout.values
         is_plain = not (self.event_time or self.keeps_copies or self._parts_with_schemas or self._is_stored)
@@ -634,20 +763,55 @@ class TopicSource:
             self.cluster is None
             or not (layout.is_table and is_plain)
             or isinstance(values, JsonLogValues | LineValues)
+            or self.loaded_records is not None
         ):
             return None
         replica = replica_of(self.cluster, self.name)
         replica.first_scan = replica.first_scan or self._nonce
         if replica.first_scan == self._nonce or (captured := self.captured_table()):
             return None
-        has_cells = isinstance(values, JsonValues) and any(map(values.uses_cell_types, values.columns))
-        if self._example and self.is_sample and self.has_described_columns and not has_cells:
-            replica.plain_sample = (self.reading, self._source_tables, self._topic_id()), self._example
+        if self._example and self.is_sample and not self._has_shared_sample and self.has_described_columns:
+            self._has_shared_sample = True
+            if not (isinstance(values, JsonValues) and any(map(values.uses_cell_types, values.columns))):
+                replica.plain_sample = (self.reading, self._source_tables, self._topic_id()), self._example
         await_own_outputs(self.cluster, self.name, is_lookup=True)
         definition = self.reading, self._source_tables, self.declaration, self.key_layout
-        return snapshot_of(
-            self.cluster, self.name, definition, self._identities, captured == "", not values.is_result
-        )
+        return TableCopy(replica, definition, self.earlier_rows, self._expired_times(), captured == "")
+
+    def _expired_times(self) -> range:
+        if self.cluster is None or not self.can_expire:
+            return range(0)
+        earlier, moment = self.earlier_rows, self.moment
+        limits = replica_of(self.cluster, self.name).limits
+        return limits.expired_times(earlier and earlier.views, None if moment is None else moment.wall_ms)
+
+    def cached_rows(self) -> Snapshot | None:
+        """Return a table's current rows from this process's copy, or None if it must be scanned."""
+        if self.cluster is None or (table := self._copy()) is None:
+            return None
+        return table.snapshot(self._identities, runtime_of(self.cluster).clock.wall_ms())
+
+    def rows_with(self, equalities: Sequence[Equality], checks: Sequence[Check]) -> list[Columns] | None:
+        """Return at least the rows of a table that satisfy some equalities, or None unless they are known to be few.
+
+        It is also None unless all the table's records pass the checks.
+        """
+        if (table := self._copy()) is None:
+            return None
+        columns = [
+            (self.column_identity(name), partial(self.clean_column, name), values)
+            for name, values in equalities
+        ]
+        return table.rows_with(columns, self._key_spelling, self._identities, checks)
+
+    @cached_property
+    def _key_spelling(self) -> Spelling:
+        """The rule of `_identities`, for a table without registered schemas."""
+        if self._layout.keys is None and (
+            self.described_keys is None or self.described_keys.declared is None
+        ):
+            return AS_STORED
+        return spelling_of(("identities", repr(self.key_layout)), self._identities)
 
     def column_identity(self, name: str) -> Hashable:
         """Return everything, apart from the table's definition, on which a column's values depend."""
@@ -656,13 +820,49 @@ class TopicSource:
         decoders = type(values).__name__, type(self._entire_values).__name__
         way = decoders, has_cells, self._field(name), name in self._pseudo
         # A string keeps its hash.
-        return repr((name, self.columns[name], way, is_marking.get(), self.is_ksqldb))
+        return repr((name, self.columns[name], way, self.is_ksqldb))
 
     def clean_column(self, name: str, part: Columns) -> Column | None:
         """Decode one column. Return None if `block` could report anything about it."""
-        problems: list[object] = [other for other in self._spellings.get(name.lower(), ()) if other != name]
-        column = self._decode(part, [name], lambda *problem: problems.append(problem))[name]
-        return None if problems else column
+        columns = self.clean_columns([name], part)
+        return None if columns is None else columns[0]
+
+    def clean_columns(self, names: Sequence[str], part: Columns) -> list[Column] | None:
+        """Like `clean_column`, for several."""
+        if self._have_other_cases(names):
+            return None
+        problems: list[object] = []
+        block = self._decode(part, names, lambda *problem: problems.append(problem))
+        if problems or (self._computed_fields and not self._computed_fields.are_complete(part, block)):
+            return None
+        return list(map(block.__getitem__, names))
+
+    @cached_property
+    def _computed_fields(self) -> ComputedFields | None:
+        columns = self.reading.description.columns if self.reading is not None else ()
+        if self.cluster is None or all(field.is_required or field.default is not None for field in columns):
+            return None
+        return ComputedFields(self.cluster, self.name)
+
+    def regular_reader(self, names: Sequence[str]) -> typed_json.FieldReader | None:
+        """Return the fast path of `clean_columns` for records without headers, if it needs only their values."""
+        has_binary_values = self.reading is not None and self.reading.has_binary_values
+        is_rewritten = has_binary_values or self._parts_with_schemas or self._added_columns
+        is_checked = self.shifts_time or self.zoned_time or self._have_other_cases(names)
+        if is_rewritten or is_checked or not names or not self.are_fields(names):
+            return None
+        read = self._layout.values.regular_reader(names)
+        parsed = [
+            (position, self._parsed[name]) for position, name in enumerate(names) if name in self._parsed
+        ]
+        return read if read is None or not parsed else partial(with_regular_values, read, parsed)
+
+    def _have_other_cases(self, names: Sequence[str]) -> bool:
+        """Return whether CSV files have any of the named columns in another letter case too."""
+        spellings = self._spellings
+        return bool(spellings) and any(
+            other != name for name in names for other in spellings.get(name.lower(), ())
+        )
 
     def hidden_field_search(self, names: Sequence[str]) -> list[Inspection]:
         """Return the search of `find_hidden_fields` for a query that uses the named columns, if it needs one."""
@@ -763,8 +963,9 @@ class TopicSource:
             follows: Continue with new records as they arrive. For a table, yield every change.
             read: A function that reads the records, if not all of them are needed.
         """
-        fields = self._fields(names) - {"offset", "partition"}
+        fields = self.stored_fields(names)
         are_current = read is not None and self.current_rows is not None  # a scan reads those
+        self._is_pushed = follows
         source = self
         if self.event_time is not None and "timestamp" not in fields and not self.is_ksqldb:
             # A query that does not use the event time also gets the records that lack one.
@@ -777,9 +978,7 @@ class TopicSource:
 
     def _rows(self, fields: set[str], read: Read) -> Iterator[Columns]:
         """Read the latest record of each key. That depends on its own timestamp, not on its event time."""
-        expired = range(0)
-        if self.cluster is not None and not self._layout.values.is_result:
-            expired = replica_of(self.cluster, self.name).limits.expired_times()
+        expired = self._expired_times()
         fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 or expired else set())
         fields |= {"headers"} if "key" in self._parts_with_schemas else set()
         # Only the latest record of a key needs a valid event time, unless the others are skipped without one.
@@ -847,7 +1046,12 @@ class TopicSource:
         return self.without_copies(parts if follows else self.with_later_rows(parts, fields), fields)
 
     def with_later_rows(self, parts: Generator[Columns], fields: set[str]) -> Iterator[Columns]:
-        """Extend the scan of a table, which has not begun, to the committed records after an open transaction."""
+        """Extend the scan of a table, which has not begun, to the committed records after an open transaction.
+
+        The scan of any topic is replaced by its `loaded_records`, if it has those.
+        """
+        if (loaded := self.loaded_records) is not None:
+            return iter(loaded)
         if self.cluster is None or not self._has_rows:
             return parts
         return with_later_records(
@@ -890,8 +1094,14 @@ class TopicSource:
         )
 
     def without_copies(self, parts: Iterable[Columns], fields: set[str]) -> Iterator[Columns]:
-        """Omit the duplicates among records that were read with `fields` and COPY_HEADERS."""
+        """Omit the duplicates among records that were read with `fields` and COPY_HEADERS.
+
+        The records after a pull query's moment are omitted too.
+        """
+        moment = self.moment
         for part in parts:
+            if moment is not None:
+                part = moment.without_later(part)
             if not self.keeps_copies:
                 part = without_duplicates(part, self._make_consumer)
             if len(part):
@@ -965,9 +1175,12 @@ class TopicSource:
             if isinstance(what, ColumnLoss) and what.column in names and not self.is_ksqldb:
                 misfits.append((what, indexes, given))
             else:
+                self._check_decodable(part, what, indexes, given)
                 self._report(part, what, indexes, given)
 
         block = self._decode(part, names, report)
+        if self.needs is not None and (computed := self._computed_fields) is not None:
+            computed.check(part, block, self.needs, lambda some: self._decode(part, some, ignore_losses))
         for loss, indexes, given in misfits:
             block[loss.column] = column = list(block[loss.column])
             for index in indexes:
@@ -983,6 +1196,28 @@ class TopicSource:
             )
         )
         return block
+
+    def _check_decodable(self, part: Columns, what: str, indexes: Sequence[int], given: Column) -> None:
+        """Raise SqlError if a pull query has met a record that it cannot decode, and that would be a row of NULLs.
+
+        A blank value, and a line that the file source has copied as text, are such rows.
+        """
+        if not what.startswith(_OF_WHOLE_RECORDS) or self._is_pushed or not is_strict():
+            return
+        if what.startswith("the value"):
+            values = part.values or []
+            indexes = [index for index in indexes if (values[index] or b"").strip()]
+            headers = part.headers or (self._with_metadata(part).headers if indexes else None)
+            indexes = [index for index in indexes if not (headers and "file" in dict(headers[index]))]
+        for index in indexes:
+            kind, name = "TABLE" if self.is_table else "STREAM", quoted(self.declared_name or self.name)
+            advice = (
+                f"To read the other records, query the result of CREATE {kind} readable AS SELECT * FROM {name}, "
+                "which sets such records aside"
+            )
+            has_position = part.partition != NO_PARTITION
+            position = (self.name, part.partition, part.offsets[index]) if has_position else None
+            reject(what, 1, given[index], position, UNDECODABLE, advice)
 
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
@@ -1001,12 +1236,15 @@ class TopicSource:
         in_keys = [name for name in names if name not in block and name in self._in_keys]
         if in_keys and layout.keys is not None:
             block |= layout.keys.read(part.keys or (), in_keys, report)
-            if layout.key_times is not None and is_marking.get():
+            if layout.key_times is not None:
                 block |= _with_marks(block, layout.key_times, part)
         for name in names:
             if name in block:
                 continue
-            if (field := self._text_columns.get(name)) is not None:
+            if (field := self._text_columns.get(name)) in self._parsed:
+                (texts,) = layout.values.read(part, [field], report)
+                block[name] = conformed(texts, STRING)
+            elif field is not None:
                 (block[name],) = JsonValues({field: STRING}, is_declared=True).read(part, [field], report)
             elif name in self._text_columns:
                 block[name] = json_lines(part.values or [])
@@ -1022,6 +1260,8 @@ class TopicSource:
                 block[name] = self.registered.keys(part, self._is_stored)
             else:
                 block[name] = metadata_column(original, _RECORD_FIELDS[name])
+        for name in self._parsed.keys() & block.keys() if self._parsed else ():
+            block[name] = text_values(name, block[name], self._parsed[name], report)
         if self.zoned_time is not None:
             check_zone(block.get(self._time_column(self.zoned_time[0]), ()), *self.zoned_time)
         return block
@@ -1030,8 +1270,6 @@ class TopicSource:
         """Return the records with the schema ids of their headers in their keys and values."""
         if not part.headers or not (id_headers := self._id_headers()):
             return part
-        from streamlog.schemas.frames import self_contained
-
         return self_contained(part, id_headers)
 
     def _id_headers(self) -> list[str]:
@@ -1088,6 +1326,8 @@ class TopicSource:
         if type(values) not in (JsonValues, JsonLogValues) or not self.rare_columns.keys().isdisjoint(names):
             return None
         assert isinstance(values, JsonValues)
+        if not self._parsed.keys().isdisjoint(names):
+            return None
         if (
             self.is_log
             or self._added_columns
@@ -1124,7 +1364,7 @@ class TopicSource:
         """Raise SqlError for a record that cannot be decoded. The columns of a log line can be NULL instead."""
         position = self.name, part.partition, part.offsets[index]
         if not isinstance(what, ColumnLoss):
-            if what.startswith(("the value", "the key")):
+            if what.startswith(_OF_WHOLE_RECORDS):
                 reject(what, 1, value, position, UNDECODABLE, advice="")
         elif what.startswith(CHANGED):
             advice = (

@@ -1,7 +1,5 @@
 """Operations on whole columns, which use the C extension if it is available."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from itertools import compress
@@ -9,7 +7,7 @@ from typing import Any
 
 from streamlog._native import speedups
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.for_sql.rows import Key
+lazy from streamlog.streams.for_sql.rows import Key
 
 _masked = getattr(speedups, "masked", None)
 _append_by_key = getattr(speedups, "append_by_key", None)

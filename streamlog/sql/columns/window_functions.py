@@ -9,17 +9,16 @@ row and the six before it.
 Not implemented: GROUPS and EXCLUDE.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal, localcontext
 from itertools import compress
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.moving_frames import frame_results
@@ -136,6 +135,7 @@ def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
         return BIGINT
     if mistake := about.mistake(name, len(types)):
         return mistake
+    about = about.for_call(types, ()) if name in ("AVG", "MEAN") else about
     return about.returns if isinstance(about.returns, SqlType) else about.returns(types)
 
 
@@ -273,7 +273,7 @@ def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
     for constant in given:
         if not about.constant(constant):
             raise ValueError(f"expected {about.example}, not {constant!r:.80}")
-    if about.takes_numbers:
+    if about.for_call([_type_of_column(column) for column in columns], given).takes_numbers:
         columns = [numbers_only(column) for column in columns]
     about = about.for_call([_type_of_column(column) for column in columns], given)
     aggregate = about.make(col if columns else None, *given)

@@ -3,8 +3,6 @@
 A row is repeated for each of its windows, and omitted if its time is NULL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -19,7 +17,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 from streamlog.streams.for_sql.rows import CalendarWindows, TimeWindows, has_none
 
-BOUNDS: Final = ("window_start", "window_end", "window_time")
+BOUNDS: Final[tuple[str, str, str]] = ("window_start", "window_end", "window_time")
 """The start, the exclusive end, and the last millisecond of a window, as timestamps."""
 _TIME_TYPES: Final = ("TIMESTAMP", "DATE", "BIGINT", "INTEGER", "DOUBLE", "DECIMAL", "STRING", ANY)
 _WINDOWED_ROWS_MAX: Final = 100_000

@@ -1,22 +1,19 @@
 """Reject the statements that read the bounds of windows with a time zone as days in UTC."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
-from datetime import date, time, timedelta
-from typing import TYPE_CHECKING, Final
+from datetime import time, timedelta
+from typing import Final
 
+from streamlog.dates import date
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.columns.time_strings import is_time_string
-from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.rows import as_local
-
-if TYPE_CHECKING:
-    from streamlog.values.calendars import Calendar
+lazy from streamlog.sql.columns.time_strings import is_time_string
+lazy from streamlog.sql.formats.event_time import EventTime
+lazy from streamlog.values.calendars import Calendar
 
 _BOUND: Final = re.compile("window_?(start|end)", re.IGNORECASE)
 _COMPARISONS: Final = ("=", "!=", "<>", "<", "<=", ">", ">=")

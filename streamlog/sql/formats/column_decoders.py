@@ -11,31 +11,32 @@ The numeric forms of dates and times are those of Kafka Connect and ksqlDB. A va
 becomes NULL, and `report_losses` reports those values and the ones that were rounded or truncated.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable, Sequence
-from datetime import date, timedelta
+from contextlib import suppress
+from datetime import timedelta
 from decimal import Decimal
 from itertools import compress
 from struct import calcsize, unpack
 from types import NoneType
 from typing import Any, Final
+lazy import json
 
 import msgspec
 
+from streamlog.dates import date
 from streamlog.files.typed_columns import parsed_column
 from streamlog.sql.conversions import CHANGED
-from streamlog.sql.functions.fitting import checked_milliseconds, is_in_seconds
-from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
     ANY,
     DECIMAL,
     DOUBLE,
     NESTED,
+    STRING,
     TEMPORAL,
+    UUID,
     SqlType,
     cast,
     changes_values,
@@ -43,17 +44,19 @@ from streamlog.sql.functions.types import (
     loses_values,
     unbounded,
 )
-from streamlog.sql.functions.zone_marks import is_marking
+from streamlog.sql.functions.uuids import standard_uuids
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import times
-from streamlog.values.keys import string_or_bytes, unquoted
 from streamlog.values.numbers import DECODER
+lazy from streamlog.sql.functions.fitting import checked_milliseconds, is_in_seconds
+lazy from streamlog.sql.functions.operators import item
+lazy from streamlog.values.keys import NULL_KEY, string_or_bytes, unquoted
 
-Report = Callable[[str, Sequence[int], Column], None]
+type Report = Callable[[str, Sequence[int], Column], None]
 """Takes the name of a conversion, the indexes of the values that it lost or changed, and all its inputs."""
 NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
 """The `struct` formats of Kafka's numeric serializers."""
-INVALID: Final = object()
+INVALID = sentinel("INVALID")
 """The result of `json_values` for a value that is not JSON."""
 
 _NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?|Infinity")
@@ -117,8 +120,6 @@ def json_value(data: bytes, is_exact: bool = False) -> SqlValue:
     except _JSON_ERRORS:
         if b"NaN" not in data and b"Infinity" not in data:
             return INVALID
-    import json
-
     try:
         number = Decimal if is_exact else float
         return json.loads(data, parse_float=number, parse_constant=lambda name: cast(name, DOUBLE))
@@ -136,6 +137,8 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
     """
     if type.name == "BYTES":
         return column
+    if type.name == "INTERVAL":
+        column = [value and value.strip(b'"') for value in column]
     if type.name in (*TEMPORAL, "DECIMAL"):  # Streams writes computed keys of these types in quotes.
         column = [value and unquoted(value) for value in column]
     if type.name not in NUMBERS:
@@ -147,10 +150,12 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
                 return identifying(found, type)
         except (TypeError, *_JSON_ERRORS):
             pass  # The column contains binary data or NULLs.
-    size = calcsize(NUMBERS[type.name])
+    size = None if type.is_csv_number and not is_binary else calcsize(NUMBERS[type.name])
     values = [
         unpack(NUMBERS[type.name], value)[0]
         if value is not None and len(value) == size and (is_binary or not _NUMBER.fullmatch(value))
+        else None
+        if value == NULL_KEY
         else json_or_string(value)
         for value in column
     ]
@@ -171,6 +176,8 @@ def json_or_string(data: bytes | None, is_exact: bool = False) -> SqlValue:
 def conformed(column: Column, type: SqlType) -> Column:
     """Cast values to a declared type. Return `column` itself if they all have that type."""
     kind = _PYTHON.get(type.name)
+    if type == UUID:
+        return standard_uuids(conformed(column, STRING))
     if type.name == ANY or set(map(_type_of, column)) <= {kind, NoneType}:
         return column
     if type.name in NESTED:  # As in a plain column, an integer can be a result that exceeds 32 bits.
@@ -182,12 +189,24 @@ def conformed(column: Column, type: SqlType) -> Column:
 def identifying(column: Column, to: SqlType) -> Column:
     """Convert key values to a type. Keys identify rows, so 5.5 and '5.5' are not truncated to integers."""
     found = conformed(column, to)
+    if found is not column and to.is_csv_number:
+        return [
+            value if _is_code(value, key) else _untruncated(value, key) if type(key) is int else key
+            for value, key in zip(column, found, strict=True)
+        ]
     if found is column or to.name not in ("INTEGER", "BIGINT"):
         return found
     return [
         key if key is None or type(value) is int else _untruncated(value, key)
         for value, key in zip(column, found, strict=True)
     ]
+
+
+def _is_code(value: SqlValue, number: SqlValue) -> bool:
+    """Return whether a value is a CSV cell, such as 01067 or A7, that is not simply the text of its number."""
+    return type(value) is str and (
+        number is None or value not in (str(number), str(number).removesuffix(".0"))
+    )
 
 
 def _untruncated(value: SqlValue, integer: int) -> int | float:
@@ -203,13 +222,16 @@ def from_json(column: Column, type: SqlType) -> Column:
 
 def parsed_strings(column: Column, type: SqlType) -> Column | None:
     """Convert a whole column like `from_json`, if it has only regular strings, which lose nothing."""
+    if type.name == "INTERVAL":
+        with suppress(msgspec.ValidationError):  # Years and months need `parse_duration`.
+            return msgspec.convert(column, list[timedelta | None])
     is_parsed = type.name in TEMPORAL or (type.name == "DECIMAL" and type.scale is None)
     if not is_parsed or not set(map(_type_of, column)) <= {str, NoneType}:
         return None
     if type.name != "TIMESTAMP" or (zoned := parsed_column("timestamptz", column)) is None:
         return parsed_column(type.name.lower(), column)
     naive = [value and EPOCH + (value - times.EPOCH) for value in zoned]  # much faster than `replace`
-    return [value and value.replace(fold=1) for value in naive] if is_marking.get() else naive
+    return [value and value.replace(fold=1) for value in naive]
 
 
 def from_cells(column: Column, type: SqlType) -> Column:

@@ -3,17 +3,16 @@
 Pull, push and persistent queries share this conversion.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from streamlog._native import speedups
+from streamlog.dates import date, datetime
 from streamlog.errors import InvalidTimestampError, SqlError
 from streamlog.errors.schemas import as_mistake
 from streamlog.sql.conversions import is_strict
@@ -31,14 +30,12 @@ from streamlog.streams.for_sql.rows import (
     types_in,
     without_zone,
 )
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
+lazy from streamlog.columns import Columns
 
 _MS = timedelta(milliseconds=1)
 _ZONE_IN_PATTERN = re.compile("[XxZzVO]")
 _epoch_ms = getattr(speedups, "epoch_ms", None)
-ReadTimes = Callable[["Columns"], tuple[Column, list[Any]]]
+type ReadTimes = Callable[["Columns"], tuple[Column, list[Any]]]
 """Returns the values of the time column, and each record's event time or None."""
 
 

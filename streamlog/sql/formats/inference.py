@@ -1,54 +1,55 @@
 """Infer the columns of an undeclared topic from its records, and the actual types of its values."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import cache, cached_property
 from types import NoneType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
-from streamlog.client.reading.log_layouts import ReadTopic, TopicLayouts
-from streamlog.client.reading.log_records import CONTAINER_COLUMNS, MAIN_COLUMNS, LogRecords
 from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.files.column_types import DECIDES, INHERITED, MISFIT, TEXT, ColumnTypes, types_of
-from streamlog.files.container_logs import container_lines, unwrapped
-from streamlog.files.json_logs import LOG_FIELDS, is_logged
+from streamlog.files.json_logs import LOG_FIELDS, LOG_FILE, is_logged
 from streamlog.files.log_lines import GENERIC, columns_of, format_of, header_of, line_of
 from streamlog.files.log_zones import header_values
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.log_values import LOG_TYPES, JsonLogValues, LineValues, LogReader
 from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, ValueDecoder
+from streamlog.sql.functions.held_types import TIME_TEXT
 from streamlog.sql.functions.types import (
     BIGINT,
     BOOLEAN,
     BYTES,
+    DURATION,
     INTEGER_BOOLEAN,
     STRING,
     TEMPORAL,
     TYPES_BY_KIND,
     UNKNOWN,
+    UUID,
     SqlType,
 )
 from streamlog.values.inference import KINDS, MIXED, common_kind
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.sql.formats.schema_values import SchemaValues
+lazy from streamlog.client.reading.log_layouts import ReadTopic, TopicLayouts
+lazy from streamlog.client.reading.log_records import CONTAINER_COLUMNS, MAIN_COLUMNS, LogRecords
+lazy from streamlog.columns import Columns
+lazy from streamlog.files.container_logs import container_lines, unwrapped
+lazy from streamlog.files.csv_inference import FAMILIES, family_of
+lazy from streamlog.sql.formats.schema_values import SchemaValues
 
 SAMPLE_RECORDS: Final = 1_000
 WHOLE: Final = SqlType("BIGINT", may_have_fractions=True, keeps_fractions=True)
 """The type of a field in which only integers have been seen."""
 _TYPES: Final = {**TYPES_BY_KIND, "bytes": BYTES}
+_TEXT_TYPES: Final = {"duration": DURATION, "uuid": UUID}
+_RFC_3339: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[-+]\d\d:\d\d)?", re.ASCII)
 OVERRIDABLE: Final = ("key", "value", "headers")
 """The pseudo-columns that a field of the same name replaces."""
-_LOG_FILE: Final = re.compile(rb"\.log(?:[.-][^/]*)?$")
 _LOG_NAMES: Final = frozenset({*LOG_FIELDS["level"], *LOG_FIELDS["message"], "log"})
-Found = str | dict[str, SqlType]
+type Found = str | dict[str, SqlType]
 """An inferred schema: the name of a log format, or JSON fields and their types."""
 
 
@@ -63,6 +64,7 @@ class Inference:
         is_described: bool = False,
         read_lines: ReadTopic | None = None,
         was_log: bool = False,
+        truncates: bool = False,
     ) -> None:
         """Start with no records.
 
@@ -73,7 +75,9 @@ class Inference:
             is_described: Whether the topic has a description. Its booleans may then be stored as 0 and 1.
             read_lines: The function that reads the topic, or None if its records cannot be log lines.
             was_log: Whether a stored query has taken its JSON objects for log lines.
+            truncates: Whether a stored query divides the integers of CSV cells as integers.
         """
+        self._truncates = truncates
         self.log_reader = LogReader()
         self._was_log = was_log
         self._has_containers = self._has_log_file = False
@@ -105,6 +109,11 @@ class Inference:
         """The number of values of each field and Python type, from the first batch with CSV types on."""
         self._numeric_strings: set[str] = set()
         """The fields with strings such as '02134', which a file has declared to be identifiers."""
+        self.has_native_rows = False
+        self._text_types: dict[str, SqlType] = {}
+        """The fields that a header declares as durations or UUIDs."""
+        self._are_times: dict[str, bool] = {}
+        """For each field with strings, whether all of them are RFC 3339 times."""
         self._lines: list[bytes] = []
         self._values = self._objects = 0
 
@@ -128,13 +137,20 @@ class Inference:
             )
             if python_type is str and _is_numeric(value):
                 self._numeric_strings.add(name)
+            if (
+                python_type is str
+                and self._are_times.get(name, True)
+                and not (self._is_sampled and name in self._are_times)
+            ):
+                strings = (text for row in objects if type(text := row.get(name)) is str)
+                self._are_times[name] = all(map(_RFC_3339.fullmatch, strings))
         if self._has_cell_types:
             self._counts.update((name, type(value)) for row in objects for name, value in row.items())
         present = [value for value in part.values or () if value is not None]
         self.has_text = self.has_text or (self._read_lines is not None and len(objects) < len(present))
         if not self._is_sampled:
             files = filter(None, set(header_values(part.headers, "file", 0)))
-            self._has_log_file = self._has_log_file or any(map(_LOG_FILE.search, files))
+            self._has_log_file = self._has_log_file or any(map(LOG_FILE.search, files))
             self._values = self._values + len(present)
             self._objects = self._objects + len(objects)
             self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
@@ -146,6 +162,9 @@ class Inference:
     def _convert(self, row: dict[str, object], types: ColumnTypes) -> None:
         if not types.is_native:
             self._headers.add(types)
+        self.has_native_rows |= types.is_native
+        if types.text_types:
+            self.add_text_types(types)
         for name, mark in types.marks.items():
             if mark.startswith(MISFIT) and isinstance(cell := row.get(name), str):
                 self._note_misfit(name, cell, kind=mark.partition(":")[2])
@@ -161,9 +180,19 @@ class Inference:
             self._has_cell_types = True
             self._from_text.add(name)
 
-    def _note_misfit(self, name: str, cell: str, kind: str) -> None:
-        from streamlog.files.csv_inference import FAMILIES, family_of  # most topics never need it
+    def add_text_types(self, types: ColumnTypes) -> None:
+        """Note the durations and UUIDs that a header declares. They apply to the rows that lack it too."""
+        self._text_types |= {name: _TEXT_TYPES[kind] for name, kind in types.text_types.items()}
 
+    @property
+    def actual_types(self) -> dict[str, SqlType]:
+        """The types that the strings in some fields hold."""
+        times = (
+            name for name, are_times in self._are_times.items() if are_times and name not in self._from_text
+        )
+        return dict.fromkeys(times, replace(STRING, holds=TIME_TEXT)) | self._text_types
+
+    def _note_misfit(self, name: str, cell: str, kind: str) -> None:
         if _is_numeric(cell):
             self._numeric_strings.add(name)
         if kind and family_of(cell) not in (None, FAMILIES.get(kind, kind)):
@@ -194,6 +223,12 @@ class Inference:
         """Return the decoder for the schema."""
         remembered = self._remembered if isinstance(self._remembered, dict) else {}
         fields = {name: self._type(name) for name in self._fields if self._is_visible(name)} | remembered
+        if self._truncates:
+            fields |= {
+                name: replace(type, keeps_fractions=False)
+                for name, type in fields.items()
+                if type.is_from_text
+            }
         has_cell_types = self._has_cell_types or any(
             type.is_from_text for type in (remembered | self.rare_columns).values()
         )
@@ -336,7 +371,7 @@ class Inference:
         if inferred == UNKNOWN and name in self._from_text and self._counts[name, str]:
             inferred = self._mixed_type(name)
         if name in self._from_text and (inferred.is_number or inferred.name in (*TEMPORAL, "BYTES")):
-            return replace(inferred, is_from_text=True, keeps_fractions=False)
+            return replace(inferred, is_from_text=True)
         if self._declared.get(name) == "integer":
             return replace(inferred, keeps_fractions=False)
         return INTEGER_BOOLEAN if inferred == BOOLEAN and name in self._integer_booleans else inferred
@@ -368,6 +403,10 @@ def actual_type(kind: type, expected: SqlType) -> SqlType:
     inferred = expected if kind is NoneType else TYPES_BY_KIND.get(KINDS.get(kind, MIXED), UNKNOWN)
     if kind is bytes and expected.name == "BYTES":
         return expected
+    if expected.inexact_parts and kind in (list, dict, str):
+        return expected
+    if expected.holds is not None and expected.name != inferred.name and kind in (str, list, dict):
+        return replace(inferred, holds=expected.holds)
     if inferred.name == expected.name or (inferred is BIGINT and expected.is_number):
         return expected  # In a DOUBLE column, 5 is treated as 5.0.
     return replace(inferred, is_from_text=True) if inferred.is_number and expected.is_from_text else inferred

@@ -5,17 +5,11 @@ A pull query runs again if it finds a column that `*` lacks, or a value that mak
 has fixed columns, and passes on such a value as it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from streamlog.client.reading.latest import selected
-from streamlog.client.reading.log_parser import converted, day_of
-from streamlog.client.reading.log_records import AMBIGUOUS_DATE, DATE_ORDER_ADVICE, MAIN_COLUMNS, LogRecords
 from streamlog.errors import SqlError
 from streamlog.errors.schemas import as_mistake
-from streamlog.files.container_logs import unwrapped
 from streamlog.files.json_logs import LOG_FIELDS, log_field
 from streamlog.files.log_lines import KINDS, header_of, line_of
 from streamlog.sql.conversions import is_strict
@@ -26,13 +20,20 @@ from streamlog.sql.formats.value_formats import (
     ValueDecoder,
     match_in_any_case,
 )
-from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import BIGINT, STRING, TIMESTAMP, SqlType
 from streamlog.sql.typedefs import Column
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.log_layouts import TopicLayouts
-    from streamlog.columns import Columns
+lazy from streamlog.client.reading.latest import selected
+lazy from streamlog.client.reading.log_layouts import TopicLayouts
+lazy from streamlog.client.reading.log_parser import converted, day_of
+lazy from streamlog.client.reading.log_records import (
+    AMBIGUOUS_DATE,
+    DATE_ORDER_ADVICE,
+    MAIN_COLUMNS,
+    LogRecords,
+)
+lazy from streamlog.columns import Columns
+lazy from streamlog.files.container_logs import unwrapped
+lazy from streamlog.sql.functions.operators import item
 
 LOG_TYPES: Final = {
     name: {"integer": BIGINT, "timestamp": TIMESTAMP}.get(kind, STRING) for name, kind in KINDS.items()

@@ -7,8 +7,6 @@
 A declared table reads the rows of the captured table that has its name, or else those that name no table.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

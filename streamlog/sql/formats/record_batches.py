@@ -1,10 +1,7 @@
 """Operations on batches of raw records: select records, and read the parts outside their values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -15,9 +12,7 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import Column
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Batch
+lazy from streamlog.streams.for_sql.programs import Batch
 
 
 def check_row_keys(topic: str, keys: Sequence[bytes | None], values: Sequence[bytes | None]) -> None:

@@ -1,9 +1,7 @@
 """Find the registered keys and values in a sample of an undeclared topic."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,10 +14,8 @@ from streamlog.sql.formats.shape_types import columns_of
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.shapes import Convert, may_be_versions
 from streamlog.values.spellings import first_held, respelling
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
 
 
 class SchemaSample:

@@ -5,16 +5,14 @@ field of the same name, or the same Protobuf number, and the field's default if 
 Plain JSON objects are read too, so a topic may have switched to a registered format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from msgspec.structs import replace
 
+from streamlog.dates import datetime
 from streamlog.errors import SerializationError
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, Writer
@@ -34,15 +32,13 @@ from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import ANY, SqlType, loses_values
-from streamlog.sql.functions.zone_marks import is_marking, without_zone
+from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
 from streamlog.values.shapes import TypeShape
 from streamlog.values.versions import numbered_like
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.record import Headers
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Headers
 
 _TIMES: Final = ("date", "time", "timestamp", "local")
 
@@ -258,8 +254,7 @@ class SchemaValues(ValueDecoder):
                 report(ColumnLoss(name, type), failed, texts)
         if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
-            if is_marking.get():
-                column = [value and value.replace(fold=1) for value in column]
+            column = [value and value.replace(fold=1) for value in column]
         elif any(candidate.contains("timestamp", "uuid", "any") for candidate in (source, shape)):
             column = list(map(sql_value, column))
         return column, source

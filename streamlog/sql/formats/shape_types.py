@@ -1,10 +1,8 @@
 """Convert between SQL types and the shapes of schemas and classes."""
 
-from __future__ import annotations
-
 from typing import Final
 
-from streamlog.sql.functions.types import UNKNOWN, SqlType
+from streamlog.sql.functions.types import DURATION, UNKNOWN, UUID, SqlType
 from streamlog.values.shapes import Field, TypeShape
 
 _TYPES: Final = {
@@ -40,3 +38,21 @@ def shape_of_type(type: SqlType) -> TypeShape:
 def columns_of(shape: TypeShape) -> dict[str, SqlType]:
     """Return a column for each field of a record."""
     return {field.name: type_of_shape(field.shape) for field in shape.fields}
+
+
+def text_type_of_shape(shape: TypeShape, is_untyped: bool = False) -> SqlType:
+    """Return the types of the parts of a class that `type_of_shape` leaves as strings. All other parts are ANY.
+
+    Those are its UUIDs and durations, and the decimals and times within an untyped part, such as an attrs class.
+    """
+    is_untyped = is_untyped or shape.kind == "any"
+    shape = shape.actual
+    if shape.kind in ("uuid", "duration"):
+        return UUID if shape.kind == "uuid" else DURATION
+    if is_untyped and shape.kind in ("decimal", "date", "time", "timestamp"):
+        return SqlType(_TYPES[shape.kind], is_from_text=True)
+    if shape.element is not None:
+        element = text_type_of_shape(shape.element, is_untyped)
+        return UNKNOWN if element == UNKNOWN else SqlType(_TYPES[shape.kind], element)
+    fields = tuple((field.name, text_type_of_shape(field.shape, is_untyped)) for field in shape.fields)
+    return SqlType("STRUCT", fields=fields) if any(type != UNKNOWN for _, type in fields) else UNKNOWN

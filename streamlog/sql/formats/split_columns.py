@@ -4,16 +4,10 @@ An import keeps the topic's spelling, but one with a `transform` or from an earl
 and `amount` as two fields. Each is then NULL in the other's rows.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.sql.conversions import reject
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.typedefs import Column
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
+lazy from streamlog.columns import Columns
 
 
 def check_spellings(name: str, others: list[str], column: Column, part: Columns) -> None:

@@ -1,18 +1,18 @@
 """Decoders that turn record values into columns, one class per value format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from datetime import date
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from csv import Error, reader
 
 import msgspec
 
 from streamlog._native import speedups
+from streamlog.dates import date
 from streamlog.files.column_types import ColumnTypes
 from streamlog.files.log_lines import line_of
+from streamlog.files.number_cells import is_identifier
 from streamlog.files.typed_columns import BatchTypes, field_reader, struct_decoder, typed_column
 from streamlog.sql.formats.column_decoders import (
     INVALID,
@@ -27,16 +27,15 @@ from streamlog.sql.formats.column_decoders import (
     report_losses,
     strings,
 )
-from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.timestamps import of_ms, to_timestamp
 from streamlog.sql.functions.types import NESTED, UNKNOWN, SqlType
 from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import Column
 from streamlog.streams.for_sql.rows import SECONDS
-
-if TYPE_CHECKING:
-    from streamlog.client.reading.topic_types import TopicTypes
-    from streamlog.columns import Columns
+from streamlog.values.inference import kinds_of
+lazy from streamlog.client.reading.topic_types import TopicTypes
+lazy from streamlog.columns import Columns
+lazy from streamlog.sql.formats.typed_json import FieldReader, typed_reader
 
 NOT_AN_OBJECT: Final = "the value (not a JSON object)"
 NATIVE_KINDS: Final = {
@@ -71,6 +70,10 @@ class ValueDecoder:
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         """Decode the named columns, and report the values that become NULL."""
         return []
+
+    def regular_reader(self, names: Sequence[str]) -> FieldReader | None:
+        """Return the fast path that `read` tries for records without headers, if it has one for these columns."""
+        return None
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         """Decode the entire values, for the `rowvalue` column."""
@@ -128,13 +131,9 @@ class JsonValues(ValueDecoder):
         values = part.values or []
         types = BatchTypes(part.headers or ())
         has_cells = not all(header.is_native for header in types)
-        if self._is_declared and not has_cells:
-            typed = typed_columns(values, names, self.columns)
-            if typed is not None and not any(
-                self.columns[name].name == "TIMESTAMP" and _may_have_seconds(column)
-                for name, column in zip(names, typed, strict=True)
-            ):
-                return typed
+        read_regular = None if has_cells else self.regular_reader(names)
+        if read_regular is not None and (typed := read_regular(values)) is not None:
+            return typed
         exact = [
             name
             for name in names
@@ -156,6 +155,18 @@ class JsonValues(ValueDecoder):
                 block[name] = self._converted(name, block[name], from_json, report)
         return [block[name] for name in names]
 
+    def regular_reader(self, names: Sequence[str]) -> FieldReader | None:
+        read = typed_reader(names, self.columns) if self._is_declared else None
+        times = [position for position, name in enumerate(names) if self.columns[name].name == "TIMESTAMP"]
+        if read is None or not times:
+            return read
+
+        def read_with_times(values: list[bytes | None]) -> list[Column] | None:
+            typed = read(values)
+            return None if typed is None or any(_may_have_seconds(typed[at]) for at in times) else typed
+
+        return read_with_times
+
     def _typed_cells(self, name: str, cells: Column, types: BatchTypes) -> Column:
         """Convert the cells of a column according to each record's header."""
         column = types.converted(list(cells), partial(self._typed_column, name))
@@ -174,7 +185,14 @@ class JsonValues(ValueDecoder):
         if self._is_declared and name not in types.types:
             name = next(iter(_spellings(name, types.types, self.columns, self.name_form)), name)
         values = typed_column(name, types, cells)
-        return list(map(without_zone, values)) if types.types.get(name) == "timestamptz" else values
+        if types.is_text(name) and self.columns[name].is_csv_number:
+            pairs = zip(cells, values, strict=True)
+            return [cell if type(cell) is str and is_identifier(cell) else value for cell, value in pairs]
+        kind = types.types.get(name)
+        has_zones = kind == "timestamptz" or (
+            types.is_native and kind == "timestamp" and "timestamptz" in kinds_of(values)
+        )
+        return list(map(without_zone, values)) if has_zones else values
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         return _valid(values, json_values(values), report)
@@ -320,8 +338,6 @@ class DelimitedValues(ValueDecoder):
 
 def cells_of(line: str, delimiter: str) -> list[str] | None:
     """Split delimited text. Return None if it has several lines or a cell that is too long."""
-    from csv import Error, reader
-
     try:
         return next(reader([line], delimiter=delimiter), [])
     except Error:

@@ -3,18 +3,17 @@
 The `name` of each class is part of the signature of stored state, and must not change.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import b64decode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import timedelta
 from decimal import Context, Decimal
-from fractions import Fraction
 from functools import reduce
 from itertools import groupby, islice, repeat
 from operator import itemgetter
 from typing import Any, Final
+lazy from fractions import Fraction
 
 import msgspec
 
@@ -22,27 +21,27 @@ from streamlog.sql.functions.identity import kinds_of, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.for_sql.aggregates import (
-    Aggregate,
+from streamlog.streams.for_sql.aggregates import Aggregate, Count, Max, Min, Partials, halves
+from streamlog.streams.for_sql.rows import Selector
+from streamlog.values.durations import parse_duration
+from streamlog.values.numbers import EXACT
+lazy from streamlog.streams.for_sql.aggregates import (
     AggregateState,
-    Count,
     DistinctCount,
-    Max,
-    Min,
     OfSorted,
     Partial,
-    Partials,
     RetractableDistinctCount,
     SortedValues,
-    halves,
 )
-from streamlog.streams.for_sql.rows import Selector
-from streamlog.values.identity import identity
-from streamlog.values.numbers import EXACT
+lazy from streamlog.values.identity import identity
 
 _AVERAGE_DIGITS: Final = 28
 """The minimum number of significant digits in the average of DECIMAL values."""
-_FROM_STORED: Final[dict[str, Callable[[str], Any]]] = {"DECIMAL": Decimal, "BYTES": b64decode}
+_FROM_STORED: Final[dict[str, Callable[[str], Any]]] = {
+    "DECIMAL": Decimal,
+    "BYTES": b64decode,
+    "INTERVAL": parse_duration,
+}
 """The types whose stored strings sort differently from their values."""
 
 
@@ -131,6 +130,29 @@ class DecimalAverage(Aggregate):
     def result(self, state: list[Any]) -> Decimal | None:
         digits = max(_AVERAGE_DIGITS, len(Decimal(state[0]).as_tuple().digits) + 6)
         return Context(prec=digits).divide(*state) if state[1] else None
+
+
+class DurationTotal(Aggregate):
+    """A sum or an average of durations. The state is [sum, count]."""
+
+    commutes = True
+
+    def __init__(self, argument: Selector, is_average: bool) -> None:
+        self.name, self._is_average = "average duration" if is_average else "total duration", is_average
+        super().__init__(argument)
+
+    def gather(self, values: list[SqlValue]) -> list[Any]:
+        return [sum(values, timedelta()), len(values)]
+
+    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        return partial if state is None else [state[0] + partial[0], state[1] + partial[1]]
+
+    def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        return self.join(state, [-partial[0], -partial[1]])
+
+    def result(self, state: list[Any]) -> timedelta | None:
+        total, count = state
+        return None if not count else total / count if self._is_average else total
 
 
 class WithNulls(Aggregate):

@@ -4,8 +4,6 @@ Aggregates ignore NULL, except for COUNT(*) and those called with FALSE for `ign
 counts are 0, collections are empty, and all other aggregates are NULL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
@@ -15,7 +13,6 @@ from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.sql.functions import accumulators
-from streamlog.sql.functions.fitting import fitted
 from streamlog.sql.functions.identity import unique
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.signatures import TypeRule, first_type
@@ -43,6 +40,7 @@ from streamlog.streams.for_sql.aggregates import (
     sum_,
 )
 from streamlog.streams.for_sql.rows import col
+lazy from streamlog.sql.functions.fitting import fitted
 
 
 class SqlAggregate(msgspec.Struct, frozen=True):
@@ -125,6 +123,17 @@ def _numeric(
     """Define an aggregate of numbers that has an exact implementation for DECIMAL."""
     exact = SqlAggregate(for_decimals, returns, takes_numbers=True)
     return replace(exact, make=make, variant=lambda types, _: exact if types[0].name == "DECIMAL" else None)
+
+
+def _with_durations(numeric: SqlAggregate, is_average: bool) -> SqlAggregate:
+    """Extend SUM or AVG to INTERVAL."""
+    durations = SqlAggregate(lambda of: accumulators.DurationTotal(of, is_average), first_type, compares=True)
+    return replace(
+        numeric,
+        variant=lambda types, given: (
+            durations if types[0].name == "INTERVAL" else numeric.variant(types, given)
+        ),
+    )
 
 
 def _of_distinct(make: Callable[..., Aggregate]) -> Callable[..., Aggregate]:
@@ -216,8 +225,8 @@ COUNT_ROWS: Final = SqlAggregate(lambda of: count(), BIGINT, 0, columns=0)
 AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "COUNT": SqlAggregate(accumulators.CountValues, BIGINT, 0),
     "COUNT_IF": SqlAggregate(sum_, BIGINT, 0, takes_numbers=True),
-    "SUM": _numeric(sum_, accumulators.DecimalSum, _sum_type),
-    "AVG": _numeric(average, accumulators.DecimalAverage, DOUBLE),
+    "SUM": _with_durations(_numeric(sum_, accumulators.DecimalSum, _sum_type), is_average=False),
+    "AVG": _with_durations(_numeric(average, accumulators.DecimalAverage, DOUBLE), is_average=True),
     "MIN": _extreme(min_, accumulators.DoubleMin),
     "MAX": _extreme(max_, accumulators.DoubleMax),
     "COUNT_DISTINCT": SqlAggregate(accumulators.CountDistinct, BIGINT, 0),

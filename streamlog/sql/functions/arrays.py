@@ -1,17 +1,14 @@
 """SQL functions on arrays and maps, including those that take lambdas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from datetime import date
 from decimal import Decimal
 from itertools import product, zip_longest
 from typing import Any, Final
 
+from streamlog.dates import date
 from streamlog.errors import SqlError
 from streamlog.sql.functions.limits import Budget, check_elements, counting_steps
 from streamlog.sql.functions.numeric import nan_last
-from streamlog.sql.functions.operators import map_of
 from streamlog.sql.functions.signatures import (
     STRING_ARRAY,
     Definitions,
@@ -22,6 +19,7 @@ from streamlog.sql.functions.signatures import (
 from streamlog.sql.functions.strings import joined
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, INTEGER, STRING, UNKNOWN, SqlType, common, text_of
 from streamlog.sql.typedefs import SqlValue
+lazy from streamlog.sql.functions.operators import map_of
 
 CUBE_COLUMNS_MAX: Final = 16
 """The maximum number of non-NULL elements for CUBE_EXPLODE, each of which doubles the number of rows."""

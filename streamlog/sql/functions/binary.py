@@ -1,12 +1,10 @@
 """SQL functions for encodings, hashes, UUIDs and binary numbers."""
 
-from __future__ import annotations
-
 import base64
-import hashlib
 import struct
 import uuid
 from typing import Any, Final
+lazy import hashlib
 
 from streamlog.runtime import SystemRandom
 from streamlog.sql.functions.signatures import Definitions, Implementation

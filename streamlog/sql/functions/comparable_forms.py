@@ -1,37 +1,43 @@
-"""Internal functions that turn UUIDs, durations, decimals and times into strings which compare as their values do.
+"""Internal functions that turn the strings of `held_types` into strings which compare as their values do.
 
     6F9619FF8B864011B42D00C04FC964FF    6f9619ff-8b86-4011-b42d-00c04fc964ff
     PT9S, 9.0                           p50000009
     PT1M40S, 100                        p50000021
 
-`sql.declared` inserts the calls. The names and results are part of the state of persistent queries, so they must
-not change.
+`columns.held_values` inserts the calls. The names and results are part of the state of persistent queries, so they
+must not change.
 """
 
-from __future__ import annotations
-
-import re
-from collections.abc import Callable, Sequence
-from datetime import timedelta
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Context, Decimal
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
 
 from streamlog.sql.conversions import MISREAD, is_strict, report_nulls
-from streamlog.sql.functions.fitting import reject_value
-from streamlog.sql.functions.signatures import Definitions, first_type
+from streamlog.sql.functions.held_types import NUMBER_TEXT, STANDARD_UUID, TIME_TEXT
+from streamlog.sql.functions.signatures import Definitions
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import DECIMAL, STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.uuids import standard_uuid
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.numbers import EXACT, is_exact
+from streamlog.values.durations import seconds_of
+from streamlog.values.inexact_parts import InexactPart
+from streamlog.values.numbers import EXACT
+lazy from streamlog.sql.functions.fitting import reject_value
+lazy from streamlog.values.equal_keys import Identities, json_identities
+lazy from streamlog.values.keys import KEY_ENCODER
 
 DECLARED_UUID: Final = "DECLARED UUID"
 TEXT_AS_UUID: Final = "AS UUID"
 """The same conversion as `DECLARED_UUID`, for the other side of a comparison."""
+AS_KEY: Final = "AS KEY"
+"""Gives the parts of a tuple one spelling. Its second argument is the JSON of `SqlType.inexact_parts`."""
 DECIMAL_ORDER: Final = "DECIMAL ORDER"
 DURATION_ORDER: Final = "DURATION ORDER"
 TIME_ORDER: Final = "TIME ORDER"
-AS_NUMBER: Final = "AS NUMBER"
 AS_DECIMAL: Final = "AS DECIMAL"
 """The conversion to a DECIMAL without a scale, which no CAST can express."""
 WITH_ORDER: Final = "WITH ORDER"
@@ -42,53 +48,30 @@ RAW_QUOTIENT: Final = "RAW QUOTIENT"
 SORT_FIELD: Final = "sort_col"
 """The field by which TOPK orders several columns."""
 
-_UUID: Final = re.compile(
-    r"(?:urn:uuid:)?\{?([\da-f]{8})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{12})\}?", re.ASCII
-)
-_UUID_CHARS: Final = 36
-_COUNT: Final = r"(\d{1,20}(?:\.\d{1,20})?)"
-_DURATION: Final = re.compile(
-    rf"([-+]?)P(?=.*\d)(?:{_COUNT}Y)?(?:{_COUNT}M)?(?:{_COUNT}W)?(?:{_COUNT}D)?"
-    rf"(?:T(?:{_COUNT}H)?(?:{_COUNT}M)?(?:{_COUNT}S)?)?",
-    re.ASCII | re.IGNORECASE,
-)
-_UNIT_SECONDS: Final = (365 * 86_400, 30 * 86_400, 7 * 86_400, 86_400, 3_600, 60, 1)
-"""Years and months have the lengths that pydantic gives them."""
-_CLOCK: Final = re.compile(rf"([-+]?)(?:(\d+) days?, )?(\d+):(\d\d):{_COUNT}", re.ASCII)
-"""The other form that pydantic reads, and that an import therefore passes on."""
 _EXPONENT_OFFSET: Final = 5_000_000
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 _CLASSES: Final[dict[str, Any]] = {"str": str, "int": int, "float": float, "Decimal": Decimal}
 
 
-def standard_uuid(value: SqlValue) -> SqlValue:
-    """Spell a UUID, or those in an array, in lower case with hyphens. Return any other value unchanged."""
-    if not isinstance(value, str):
-        return list(map(standard_uuid, value)) if isinstance(value, list) else value
-    if len(value) == _UUID_CHARS and value.islower():
-        return value
-    match = _UUID.fullmatch(value.lower())
-    return value if match is None else "-".join(match.groups())
+class Order(NamedTuple):
+    """The names of the functions that order one kind of strings."""
+
+    key: str
+    """Returns the sort key of a string."""
+    prefix: str
+    """Puts that key before the string."""
 
 
-def is_other_spelling(value: SqlValue) -> bool:
-    """Return whether a value is a UUID that `standard_uuid` changes."""
-    return isinstance(value, str) and len(value) >= 32 and standard_uuid(value) != value
+_ORDERS: Final = {
+    "INTERVAL": Order(DURATION_ORDER, WITH_ORDER),
+    **dict.fromkeys(("DECIMAL", NUMBER_TEXT.name), Order(DECIMAL_ORDER, WITH_ORDER)),
+    **dict.fromkeys(("TIMESTAMP", TIME_TEXT.name), Order(TIME_ORDER, WITH_TIME_ORDER)),
+}
 
 
-def seconds_of(value: SqlValue) -> Decimal | None:
-    """Return the length of an interval or of the text of a duration, or None for any other value."""
-    if isinstance(value, timedelta):
-        return EXACT.scaleb(value // timedelta(microseconds=1), -6)
-    match = (_DURATION.fullmatch(value) or _CLOCK.fullmatch(value)) if isinstance(value, str) else None
-    if match is None:
-        return None
-    sign, *counts = match.groups()
-    seconds = Decimal(0)
-    for count, unit in zip(counts, _UNIT_SECONDS[-len(counts) :], strict=True):
-        if count is not None:
-            seconds = EXACT.fma(Decimal(count), unit, seconds)
-    return seconds.copy_negate() if sign == "-" else seconds
+def order_of(type: SqlType) -> Order | None:
+    """Return the functions that order the values of a type, if those are strings that need them."""
+    return None if type.holds is None else _ORDERS.get(type.holds.name)
 
 
 def decimal_of(value: SqlValue) -> Decimal | None:
@@ -103,14 +86,6 @@ def decimal_of(value: SqlValue) -> Decimal | None:
 def _number_of(value: SqlValue) -> Decimal | None:
     seconds = seconds_of(value)
     return decimal_of(value) if seconds is None else seconds
-
-
-def _as_number(value: SqlValue) -> SqlValue:
-    """Convert a string in a numeric column. Return any other value unchanged."""
-    number = _number_of(value) if isinstance(value, str) else None
-    if number is None:
-        return value
-    return float(number) if not number.is_finite() or is_exact(number) else number
 
 
 @lru_cache(4096, typed=True)
@@ -129,31 +104,26 @@ def _key_of(value: SqlValue) -> str | None:
     return f"p{magnitude}" if number > 0 else f"n{magnitude.translate(_COMPLEMENT)}~"
 
 
-def _report_misfit(comparison: str, value: SqlValue) -> None:
-    """Reject a value that is not of its declared type, or else count it."""
-    if is_strict():
-        advice = "Exclude it with a condition such as CAST(column AS STRING) <> 'value'"
-        reject_value(comparison, value, "does not fit", advice)
-    report_nulls(f"{MISREAD}{comparison}", 1, value)
-
-
 def order_key(value: SqlValue) -> str | None:
     """Return a string that sorts as a duration or a number does. Other values are reported, and come first."""
     if value is None:
         return None
     key = None if isinstance(value, (list, dict)) else _key_of(value)
     if key is None:
-        _report_misfit("a comparison of declared durations or decimals", value)
+        comparison = "a comparison of declared durations or decimals"
+        if is_strict():
+            advice = "Exclude it with a condition such as CAST(column AS STRING) <> 'value'"
+            reject_value(comparison, value, "does not fit", advice)
+        report_nulls(f"{MISREAD}{comparison}", 1, value)
     return key or "a"
 
 
 def _time_key(value: SqlValue) -> str | None:
-    """Return a time in UTC, as a string. Other values are reported, and come first."""
+    """Return a time in UTC, as a string. Other values come first, in the order of their text."""
     try:
         return None if value is None else to_timestamp(value).isoformat(timespec="microseconds")
     except ValueError, TypeError, OverflowError:
-        _report_misfit("a comparison of declared times", value)
-        return "0"
+        return f"+{str(value).encode(errors='replace').hex()}"
 
 
 def _with_order(key: Callable[[SqlValue], str | None], value: SqlValue) -> SqlValue:
@@ -164,7 +134,27 @@ def _with_order(key: Callable[[SqlValue], str | None], value: SqlValue) -> SqlVa
 
 
 def _with_order_type(types: Sequence[SqlType]) -> SqlType:
-    return UNKNOWN if types[0].is_number else types[0]
+    """Hide what the strings hold, so that they are ordered as they are."""
+    if types[0].is_number:
+        return UNKNOWN
+    return types[0].mapped(
+        lambda part: part if part.holds is None else replace(part, holds=_hidden(part.holds))
+    )
+
+
+def _hidden(held: SqlType) -> SqlType:
+    return replace(held, element=_hidden(held.element)) if held.element else SqlType(WITH_ORDER, element=held)
+
+
+def _without_order_type(types: Sequence[SqlType]) -> SqlType:
+    def shown(held: SqlType) -> SqlType:
+        return held.element if held.element and held.name == WITH_ORDER else held
+
+    return types[0].mapped(lambda part: replace(part, holds=part.holds and part.holds.mapped(shown)))
+
+
+def _standard_uuid_type(types: Sequence[SqlType]) -> SqlType:
+    return replace(types[0], holds=STANDARD_UUID) if types[0].name in ("STRING", "ANY") else types[0]
 
 
 def _without_order(value: SqlValue) -> SqlValue:
@@ -178,29 +168,39 @@ def _without_order(value: SqlValue) -> SqlValue:
     return _CLASSES.get(class_name, str)(text)
 
 
+def as_key(value: SqlValue, parts: str) -> str | None:
+    """Return the JSON that identifies a table's key. SQL has the key of a named tuple as its JSON."""
+    if value is None:
+        return None
+    (key,) = identities_of(parts)([value.encode() if isinstance(value, str) else KEY_ENCODER.encode(value)])
+    return None if key is None else key.decode()
+
+
+@lru_cache(256)
+def identities_of(parts: str) -> Identities:
+    return json_identities(msgspec.json.decode(parts, type=list[InexactPart]))
+
+
+def parts_of_key(types: Iterable[SqlType]) -> str | None:
+    """Return the second argument of `AS_KEY`, if one of some operands needs that function."""
+    parts = next((type.inexact_parts for type in types if type.inexact_parts), None)
+    return None if parts is None else msgspec.json.encode(parts).decode()
+
+
 def _raw_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
     return Context(prec=28).divide(left, right) if right and left is not None else None
 
 
-def _decimal_order_type(types: Sequence[SqlType]) -> SqlType:
-    """An operand that cannot be a decimal keeps its type, so that the comparison is still rejected."""
-    return STRING if types[0].is_number else types[0]
-
-
-def _duration_order_type(types: Sequence[SqlType]) -> SqlType:
-    return STRING if types[0].name == "INTERVAL" else types[0]
-
-
 INTERNAL: Final[Definitions] = {
-    DECLARED_UUID: (standard_uuid, first_type),
-    TEXT_AS_UUID: (standard_uuid, first_type),
-    DECIMAL_ORDER: (order_key, _decimal_order_type),
-    DURATION_ORDER: (order_key, _duration_order_type),
-    AS_NUMBER: (_as_number, lambda types: types[0] if types[0].is_number else UNKNOWN),
+    DECLARED_UUID: (standard_uuid, _standard_uuid_type),
+    TEXT_AS_UUID: (standard_uuid, _standard_uuid_type),
+    DECIMAL_ORDER: (order_key, STRING),
+    DURATION_ORDER: (order_key, STRING),
+    AS_KEY: (as_key, STRING),
     AS_DECIMAL: (decimal_of, DECIMAL),
     TIME_ORDER: (_time_key, STRING),
     WITH_ORDER: (lambda value: _with_order(order_key, value), _with_order_type),
     WITH_TIME_ORDER: (lambda value: _with_order(_time_key, value), _with_order_type),
-    WITHOUT_ORDER: (_without_order, first_type),
+    WITHOUT_ORDER: (_without_order, _without_order_type),
     RAW_QUOTIENT: (_raw_quotient, DECIMAL),
 }

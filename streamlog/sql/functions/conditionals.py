@@ -1,13 +1,11 @@
 """SQL functions that choose one of their arguments. All of them accept NULL."""
 
-from __future__ import annotations
-
 from typing import Final
 
-from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, first_type
 from streamlog.sql.functions.types import INTEGER, common
 from streamlog.sql.typedefs import SqlValue
+lazy from streamlog.sql.functions.operators import OPERATORS
 
 
 def _elt(number: int | None, *values: SqlValue) -> SqlValue:

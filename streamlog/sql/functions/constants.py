@@ -1,7 +1,5 @@
 """Validate the constant arguments of built-in functions, so that a mistake is an error instead of NULLs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -15,7 +13,7 @@ from streamlog.sql.functions.time_functions import TAKE_PATTERNS, TAKE_UNITS
 from streamlog.sql.functions.timestamps import unit_of
 from streamlog.values.zones import zone_of
 
-Checks = Mapping[str, Mapping[int, Callable[[str], object]]]
+type Checks = Mapping[str, Mapping[int, Callable[[str], object]]]
 """For each function, the check for the argument at each index. A check raises `ValueError`."""
 
 _ALWAYS: Final[Checks] = {

@@ -4,14 +4,13 @@ Names are in English, whatever the locale. Parsing ignores case, accepts numbers
 and takes missing fields from 1970-01-01 00:00:00.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from streamlog.dates import datetime
 from streamlog.values.zones import to_utc, written_to_utc
 
 DAY_NAMES: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")

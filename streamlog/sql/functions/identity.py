@@ -7,11 +7,9 @@ Values of the same kind are compared directly, and TRUE equals 1 among numbers. 
 needed only for nested values and for undeclared columns with mixed types.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
-from datetime import date, datetime, time
+from datetime import time, timedelta
 from decimal import Decimal
 from math import nan
 from operator import ne
@@ -19,14 +17,16 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.streams.for_sql.rows import types_in, written_keys
+from streamlog.streams.for_sql.rows import types_in
 from streamlog.values.numbers import trimmed
+lazy from streamlog.streams.for_sql.rows import written_keys
 
 WHOLE_MAX: Final = 1 << 63
 """Floats of this magnitude or more keep their exponent notation instead of becoming integers."""
 _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
-_WRITTEN_AS_STRINGS: Final = frozenset({date, time, datetime, Decimal})
+_WRITTEN_AS_STRINGS: Final = frozenset({date, time, datetime, timedelta, Decimal})
 _NUMBERS: Final = frozenset({int, float, Decimal})
 _is_number: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d{1,6})?", re.ASCII).fullmatch
 

@@ -4,8 +4,6 @@ A fraction is respelled as a DOUBLE, so that 1.50 becomes 1.5, unless that would
 forms keep every number as it was written.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from decimal import Decimal
@@ -18,7 +16,7 @@ from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definit
 from streamlog.sql.functions.types import BOOLEAN, INTEGER, STRING, cast
 from streamlog.sql.typedefs import SqlValue
 
-Decode = Callable[[Any], Any]
+type Decode = Callable[[Any], Any]
 
 
 def _fraction(text: str) -> float | msgspec.Raw:

@@ -4,8 +4,6 @@ The `%` signs divide a pattern into segments of fixed length. The first and last
 the others is matched at its leftmost position, which is never worse than a later one, so nothing is retried.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -3,8 +3,6 @@
 A size is checked before the value is built, wherever it can be computed in advance.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final

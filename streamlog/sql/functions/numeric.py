@@ -1,19 +1,18 @@
 """SQL functions on numbers. DECIMAL arguments stay exact, except in functions that return a DOUBLE."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_DOWN, ROUND_HALF_UP, Decimal
 from typing import Any, Final
 
 from streamlog.runtime import SystemRandom
-from streamlog.sql.conversions import is_strict
-from streamlog.sql.functions.operators import OPERATORS
+from streamlog.sql.conversions import is_strict, is_strict_without
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, INTEGER, SqlType, common
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.numbers import EXACT, PRECISION_MAX
+lazy from streamlog.sql.functions.operators import OPERATORS
+lazy from streamlog.sql.semantics import ROUNDED_UP
 
 _BIGINT_DIGITS: Final = 18
 _PLACES_MIN: Final = -400
@@ -42,11 +41,10 @@ def _rounded(value: SqlValue, places: int | None, rounding: str) -> SqlValue:
 
 
 def _round(value: SqlValue, places: int | None = None) -> SqlValue:
-    """Round half towards positive infinity, as ksqlDB does. For example, -1.5 rounds to -1.
-
-    Outside ksqlDB's dialect, a DECIMAL rounds away from zero as in a CAST, so that a refund cancels its sale.
-    """
-    rounds_inwards = str(value).startswith("-") and not (isinstance(value, Decimal) and is_strict())
+    """Round half away from zero, so that a refund cancels its sale. In ksqlDB's dialect, -1.5 rounds to -1."""
+    rounds_inwards = str(value).startswith("-") and not (
+        is_strict() if isinstance(value, Decimal) else is_strict_without(ROUNDED_UP)
+    )
     return _rounded(value, places, ROUND_HALF_DOWN if rounds_inwards else ROUND_HALF_UP)
 
 

@@ -3,15 +3,14 @@
 Operands are never None unless a function explicitly handles NULL.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import ROUND_DOWN, Context, Decimal
 from typing import Any, Final
 
+from streamlog.dates import date, datetime
 from streamlog.sql.conversions import is_strict, report_nulls
 from streamlog.sql.functions.fitting import fitted, reject_value
 from streamlog.sql.functions.identity import as_fraction, written_out
@@ -21,6 +20,7 @@ from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_time
 from streamlog.sql.functions.types import DECIMAL, DIGITS_MAX, DOUBLE, SqlType, cast, text_of
 from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.for_sql.rows import is_non_iso_date
+from streamlog.values.durations import parse_duration
 from streamlog.values.numbers import EXACT
 from streamlog.values.times import time_of
 
@@ -38,7 +38,7 @@ _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
 
 
 def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
-    """Coerce DECIMAL and DOUBLE, a date or time and a string, or a date and epoch milliseconds, to one type."""
+    """Coerce DECIMAL and DOUBLE, a time or duration and a string, or a date and epoch milliseconds, to one type."""
     if type(left) is type(right):
         return left, right
     if type(left) is Decimal or type(right) is Decimal:
@@ -46,6 +46,12 @@ def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
     for first, other, is_swapped in ((left, right, False), (right, left, True)):
         if isinstance(first, time) and isinstance(other, str):
             return (time_of(other), first) if is_swapped else (first, time_of(other))
+        if (
+            isinstance(first, timedelta)
+            and isinstance(other, str)
+            and (span := parse_duration(other)) is not None
+        ):
+            return (span, first) if is_swapped else (first, span)
         if isinstance(first, date) and isinstance(other, (str, int)):
             return to_timestamp(left), to_timestamp(right)
     if type(left) is date or type(right) is date:

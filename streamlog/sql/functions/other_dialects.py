@@ -1,7 +1,5 @@
 """The calls that error messages suggest for the function names of other SQL dialects."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _NAMES: Final = {

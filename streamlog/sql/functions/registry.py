@@ -6,8 +6,7 @@ no result, as in SQRT(-1), so it gives None and is counted in the result's warni
 differs from ksqlDB's, the prefix `ksql.` selects ksqlDB's form. Use `register` to add a function.
 """
 
-from __future__ import annotations
-
+from annotationlib import Format
 from collections.abc import Iterable, Sequence
 from inspect import signature
 from typing import Any, Final
@@ -16,7 +15,7 @@ import msgspec
 
 from streamlog.errors import SqlError
 from streamlog.errors.wording import closest
-from streamlog.sql.conversions import TRY_CALL, is_strict, reject, report_nulls
+from streamlog.sql.conversions import TRY_CALL, is_strict, is_strict_without, reject, report_nulls
 from streamlog.sql.functions import (
     arrays,
     binary,
@@ -29,10 +28,11 @@ from streamlog.sql.functions import (
     time_functions,
     urls,
 )
-from streamlog.sql.functions.other_dialects import EQUIVALENTS
 from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
 from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
 from streamlog.sql.provenance import locate
+lazy from streamlog.sql.functions.other_dialects import EQUIVALENTS
+lazy from streamlog.sql.semantics import INVALID_JSON
 
 
 class ScalarFunction(msgspec.Struct, frozen=True):
@@ -83,8 +83,8 @@ KSQL_FORMS: Final = {
 }
 """The implementations that return ksqlDB's result where the unprefixed function returns another."""
 
-CONVERTING: Final = frozenset({*time_functions.FUNCTIONS, *binary.FUNCTIONS})
-"""The functions that read a time or an encoding. A NULL from them would hide a value, as one from CAST would."""
+CONVERTING: Final = frozenset({*time_functions.FUNCTIONS, *binary.FUNCTIONS, "EXTRACTJSONFIELD"})
+"""The functions that read a time, an encoding or JSON. A NULL from them would hide a value, as one from CAST would."""
 PARSING_FUNCTIONS: Final = frozenset(
     {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
 )
@@ -152,7 +152,9 @@ def _wrapped(
 def _report_invalid(name: str, values: Sequence[Any]) -> None:
     """Reject or count the arguments on which a built-in function has failed."""
     shown = values[0] if len(values) == 1 else values
-    if name in CONVERTING and is_strict():
+    if name in CONVERTING and (
+        is_strict_without(INVALID_JSON) if name == "EXTRACTJSONFIELD" else is_strict()
+    ):
         operands = values[1:] if name in time_functions.TAKE_UNITS else values
         encoded = (value for value in operands if isinstance(value, (str, bytes)))
         reject(f"{name}(...)", 1, shown, locate(next(encoded, operands[-1])), "cannot be converted", TRY_CALL)
@@ -160,7 +162,7 @@ def _report_invalid(name: str, values: Sequence[Any]) -> None:
 
 
 def _arity(function: Implementation) -> tuple[int, int | None]:
-    parameters = list(signature(function).parameters.values())
+    parameters = list(signature(function, annotation_format=Format.FORWARDREF).parameters.values())
     plain = [
         parameter
         for parameter in parameters

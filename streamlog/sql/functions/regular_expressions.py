@@ -4,14 +4,14 @@ They use the `regex` package because it can time out. A match in the standard `r
 ends, so a pattern that backtracks in a background thread would freeze the process, including Ctrl-C.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import lru_cache, wraps
 from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
+
+lazy import regex
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import SqlError
@@ -54,8 +54,6 @@ def compile_pattern(pattern: str, ignores_case: bool = False) -> _Pattern:
     Raises:
         ValueError: The pattern is invalid or too large.
     """
-    import regex
-
     pattern = _FUZZY_BRACE.sub(lambda token: "\\{" if token[1] else token[0], pattern)
     if _expanded_size(pattern) > PATTERN_SIZE_MAX:
         raise ValueError(f"the regular expression expands to more than {PATTERN_SIZE_MAX:,} characters")
@@ -190,8 +188,6 @@ def _split(text: str, pattern: str) -> list[str]:
 
 def _replace(text: str, pattern: str, replacement: str, flags: str = "") -> Any:
     """Replace all matches of a pattern. The flag `i` ignores case, and `g` (global) is always implied."""
-    import regex
-
     found = compile_pattern(pattern, "i" in flags)
     template = _template(replacement, found.compiled) if "$" in replacement else replacement
     length = 0

@@ -1,17 +1,15 @@
 """The types with which the function modules describe their functions, and common rules for result types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.typedefs import SqlValue
 
-Implementation = Callable[..., SqlValue]
-TypeRule = Callable[[Sequence[SqlType]], SqlType]
+type Implementation = Callable[..., SqlValue]
+type TypeRule = Callable[[Sequence[SqlType]], SqlType]
 """A function that derives the result type from the argument types."""
-Definitions = Mapping[str, tuple[Implementation, "SqlType | TypeRule"]]
+type Definitions = Mapping[str, tuple[Implementation, "SqlType | TypeRule"]]
 """The implementation and result type of each function, by name."""
 
 STRING_ARRAY: Final = SqlType("ARRAY", STRING)

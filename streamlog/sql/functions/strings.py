@@ -1,7 +1,5 @@
 """SQL functions on strings. Some of them also accept BYTES."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

@@ -3,14 +3,12 @@
 The `name` of each aggregate is part of the signature of stored state, and must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fractions import Fraction
 from math import fsum, inf, isfinite, nan
 from typing import Any
 
-from streamlog.sql.functions.accumulators import DecimalAverage, as_double
+from streamlog.sql.functions.accumulators import DecimalAverage, DurationTotal, as_double
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.for_sql.aggregates import (
@@ -39,6 +37,8 @@ def exact_total(
         is_mixed: Whether they can be floats as well as exact numbers, because they are not declared.
         is_zero_if_empty: Whether a sum that can have floats is 0 once all its values have been retracted.
     """
+    if type.name == "INTERVAL":
+        return DurationTotal(argument, is_average)
     if is_mixed or type.name == "DOUBLE":
         return (_MixedTotal if is_mixed else _DoubleTotal)(argument, is_average, is_zero_if_empty)
     if type.name == "DECIMAL":

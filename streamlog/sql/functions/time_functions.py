@@ -1,12 +1,11 @@
 """SQL date and time functions from ksqlDB and other SQL dialects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from typing import Any, Final
 
+from streamlog.dates import date, datetime
 from streamlog.runtime.clock import SystemClock
 from streamlog.sql.functions.date_patterns import (
     DAY_NAMES,
@@ -26,6 +25,7 @@ from streamlog.sql.functions.timestamps import (
     Months,
     between,
     elapsed,
+    marked_like,
     moved,
     of_ms,
     part_of,
@@ -46,8 +46,9 @@ from streamlog.sql.functions.types import (
     UNKNOWN,
     SqlType,
 )
+from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.times import in_utc, without_date_zone
+from streamlog.values.times import without_date_zone
 from streamlog.values.zones import to_local, to_utc
 
 TAKE_UNITS: Final = {
@@ -61,6 +62,20 @@ TAKE_PATTERNS: Final = (
     *("TIMESTAMPTOSTRING", "STRINGTOTIMESTAMP", "DATETOSTRING", "STRINGTODATE"),
 )
 """The functions whose second argument is a date pattern, and whose optional third is a time zone."""
+TIME_ARGUMENTS: Final[dict[str, tuple[int, ...]]] = {
+    **dict.fromkeys(
+        ("YEAR", "QUARTER", "MONTH", "WEEK", "DAY", "HOUR", "MINUTE", "SECOND", "DAYOFWEEK"), (0,)
+    ),
+    **dict.fromkeys(
+        ("DAYOFYEAR", "DAYNAME", "MONTHNAME", "DATE", "LAST_DAY", "UNIX_DATE", "CONVERT_TZ"), (0,)
+    ),
+    **dict.fromkeys(("FORMAT_TIMESTAMP", "FORMAT_DATE", "TIMESTAMPTOSTRING"), (0,)),
+    **dict.fromkeys(("EXTRACT", "DATE_TRUNC", "TIME_BUCKET"), (1,)),
+    **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB"), (2,)),
+    **dict.fromkeys(("DATE_DIFF", "TIMESTAMPDIFF"), (1, 2)),
+    "STRFTIME": (0, 1),
+}
+"""The positions at which functions take a number for milliseconds, although their names do not say so."""
 
 _MONDAY: Final = datetime(2000, 1, 3)
 _RECENT_TIMES_MAX: Final = 1_000
@@ -146,15 +161,14 @@ def _part(name: str) -> Callable[[SqlValue], int | float]:
     return lambda value: part_of(name, value)
 
 
-def _bucket(width: timedelta | Months, value: SqlValue) -> datetime:
+def _bucket(width: timedelta | Months, value: SqlValue) -> date:
     """Return the start of the bucket of size `width` that contains a timestamp, with its origin in 2000."""
     at = to_timestamp(value)
     if isinstance(width, Months):
         months = (at.year - 2000) * 12 + at.month - 1
-        return datetime(
-            2000 + (months - months % width.count) // 12, (months - months % width.count) % 12 + 1, 1
-        )
-    return at - (at - _MONDAY) % width
+        year, month = divmod(months - months % width.count, 12)
+        return marked_like(datetime(2000 + year, month + 1, 1), at)
+    return marked_like(at - (at - _MONDAY) % width, at)
 
 
 def _last_day(value: SqlValue) -> date:
@@ -181,7 +195,7 @@ def _strptime(text: str, pattern: str) -> SqlValue:
         raise ValueError(str(error)) from None
     if "%p" in pattern.replace("%%", "") and f"{found:%p}".lower() not in text.lower():
         raise ValueError(f"the hour of {text!r:.80} contradicts its AM or PM; the 12-hour clock is %I")
-    return in_utc(found)
+    return without_zone(found)
 
 
 FUNCTIONS: Final[Definitions] = {

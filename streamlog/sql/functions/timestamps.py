@@ -6,19 +6,17 @@ All values are in UTC. Epoch milliseconds and ISO 8601 strings are also accepted
     Python   date(2026, 1, 5)   datetime(2026, 1, 5, 10)   timedelta(hours=2)   Months(1)
 """
 
-from __future__ import annotations
-
 import re
-from calendar import monthrange
 from collections.abc import Callable
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from functools import lru_cache
 from typing import Any, Final
+lazy from calendar import monthrange
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.errors.wording import closest
-from streamlog.sql.functions.zone_marks import is_marking
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.times import timestamp_of, without_date_zone
 
@@ -66,7 +64,7 @@ def to_timestamp(value: SqlValue) -> datetime:
         return value
     if isinstance(value, str):
         found = timestamp_of(value)
-        return found if found.tzinfo is None else found.replace(tzinfo=None, fold=is_marking.get())
+        return found if found.tzinfo is None else found.replace(tzinfo=None, fold=1)
     if isinstance(value, date):
         return datetime(value.year, value.month, value.day)
     if isinstance(value, (int, float)) and not isinstance(value, bool):
@@ -196,7 +194,7 @@ def _truncate(unit: str) -> Callable[[Any], date]:
             return of_ms(value - value % span_ms)
         moment = to_moment(value)
         if isinstance(moment, datetime):
-            return _marked_like(of_time(moment), moment)
+            return marked_like(of_time(moment), moment)
         return of_time(to_timestamp(moment)).date()
 
     return truncate
@@ -258,9 +256,9 @@ def moved(moment: SqlValue, by: timedelta | Months, sign: int = 1) -> date:
         return found.replace(year=year, month=month + 1, day=min(found.day, monthrange(year, month + 1)[1]))
     if not isinstance(found, datetime) and by % SPANS["day"]:
         found = to_timestamp(found)
-    return _marked_like(found + sign * by, found)
+    return marked_like(found + sign * by, found)
 
 
-def _marked_like(result: date, given: date) -> date:
+def marked_like(result: date, given: date) -> date:
     """Keep the mark of `zone_marks`, which Python's arithmetic clears."""
     return result.replace(fold=1) if getattr(given, "fold", 0) and isinstance(result, datetime) else result

@@ -1,19 +1,17 @@
 """SQL types, type inference and casts.
 
-    BOOLEAN  INTEGER  BIGINT  DOUBLE  DECIMAL  STRING  BYTES  DATE  TIME  TIMESTAMP  ARRAY  MAP  STRUCT
-    True     5        5       1.5     Decimal  "a"     b"a"   date  time  datetime   list   dict dict
+    BOOLEAN  INTEGER  BIGINT  DOUBLE  DECIMAL  STRING  BYTES  DATE  TIME  TIMESTAMP  INTERVAL   UUID  ARRAY  MAP  STRUCT
+    True     5        5       1.5     Decimal  "a"     b"a"   date  time  datetime   timedelta  str   list   dict dict
 
 ANY is the type of undeclared data, such as a JSON field found in a topic. Operations on ANY inspect each
 value at run time. `cast` returns None if it fails, and its caller reports that. Timestamps are in UTC, and
 numeric timestamps are in milliseconds.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from functools import lru_cache, reduce
 from itertools import starmap
@@ -22,11 +20,15 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.dates import date, datetime
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timestamp
-from streamlog.sql.functions.zone_marks import is_marking, without_zone
+from streamlog.sql.functions.uuids import is_uuid, standard_uuid
+from streamlog.sql.functions.zone_marks import without_zone
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.durations import parse_duration
+from streamlog.values.inexact_parts import InexactPart
 from streamlog.values.inference import KINDS, MIXED
 from streamlog.values.numbers import (
     EXACT,
@@ -49,6 +51,7 @@ SYNONYMS: Final = {
 }  # fmt: skip
 NAMES: Final = (
     *("BOOLEAN", *NUMBERS, "STRING", "BYTES", "DATE", "TIME", "TIMESTAMP", "ARRAY", "MAP", "STRUCT", ANY),
+    *("INTERVAL", "UUID"),
 )
 TEMPORAL: Final = ("DATE", "TIME", "TIMESTAMP")
 NESTED: Final = ("ARRAY", "MAP", "STRUCT")
@@ -56,7 +59,7 @@ _find_zone: Final = re.compile(r"[-+]|Z|UTC|GMT", re.IGNORECASE).search
 _INT32, _INT64 = 2**31, 2**63
 
 
-class SqlType(msgspec.Struct, frozen=True):
+class SqlType(msgspec.Struct, frozen=True, omit_defaults=True):
     """A SQL type. `element` is the element type of an ARRAY or MAP, and `fields` describes a STRUCT."""
 
     name: str
@@ -69,11 +72,17 @@ class SqlType(msgspec.Struct, frozen=True):
     keeps_fractions: bool = False
     """Whether this BIGINT is an undeclared number, whose quotients are not truncated."""
     is_from_text: bool = False
-    """Whether this number, date or time was read from a CSV cell. It can then also be used as a string."""
+    """Whether this number, time or duration was read from text, such as a CSV cell. It can also be used as a string."""
     may_overflow: bool = False
     """Whether this INTEGER is a result of arithmetic, which is exact even if it needs more than 32 bits."""
+    holds: SqlType | None = None
+    """The type of the values that these strings spell; see `held_types`."""
+    inexact_parts: tuple[InexactPart, ...] = ()
+    """For a table's key, the decimals and times within it that are strings, because a tuple has them."""
 
     def __str__(self) -> str:
+        if self.holds is not None and self.holds.name == "UUID":
+            return "UUID"
         if self.element is None and not self.fields and self.precision is None:
             return self.name
         if self.name == "ARRAY":
@@ -89,6 +98,11 @@ class SqlType(msgspec.Struct, frozen=True):
     @property
     def is_number(self) -> bool:
         return self.name in NUMBERS
+
+    @property
+    def is_csv_number(self) -> bool:
+        """Whether it is a number that was inferred from CSV cells, so that later cells can be text."""
+        return self.is_from_text and self.name in ("BIGINT", "DOUBLE")
 
     @property
     def is_undeclared(self) -> bool:
@@ -116,10 +130,13 @@ BYTES, DATE, TIME, TIMESTAMP, DECIMAL = map(SqlType, ("BYTES", "DATE", "TIME", "
 INTEGER_BOOLEAN: Final = SqlType("BOOLEAN", is_from_text=True)
 """A boolean that its database stores as 0 or 1, as SQLite and MySQL do. It can also be used as a number."""
 INTERVAL: Final = SqlType("INTERVAL")
-"""The type of INTERVAL literals and timestamp differences. A column cannot be declared with it."""
+"""The type of INTERVAL literals and timestamp differences."""
+DURATION: Final = SqlType("INTERVAL", is_from_text=True)
+"""The type of an INTERVAL column, which is stored as an ISO 8601 string."""
+UUID: Final = SqlType("STRING", holds=SqlType("UUID"))
 TYPES_BY_KIND: Final = {
     "integer": BIGINT, "double": DOUBLE, "decimal": DECIMAL, "string": STRING, "boolean": BOOLEAN, "date": DATE,
-    "time": TIME, "timestamp": TIMESTAMP, "object": SqlType("STRUCT"), "array": SqlType("ARRAY"),
+    "time": TIME, "timestamp": TIMESTAMP, "duration": INTERVAL, "object": SqlType("STRUCT"), "array": SqlType("ARRAY"),
 }  # fmt: skip
 """The types of undeclared fields. They omit element and field types, which may differ between records."""
 
@@ -129,6 +146,8 @@ def type_of(written: syntax.Type) -> SqlType | str:
     name = SYNONYMS.get(written.name, written.name)
     if name == ANY_DECIMAL:
         return DECIMAL
+    if name in ("INTERVAL", "UUID"):
+        return DURATION if name == "INTERVAL" else UUID
     if name not in NAMES:
         near = closest(name, [*NAMES, *SYNONYMS])
         return f"unknown type {written.name}" + (
@@ -253,6 +272,10 @@ def either(left: SqlType, right: SqlType) -> SqlType:
         return SqlType(left.name)
     if left == right:
         return left
+    if left.name == right.name == "INTERVAL":
+        return DURATION
+    if left.holds or right.holds or left.inexact_parts or right.inexact_parts:
+        return either(*(replace(type, holds=None, inexact_parts=()) for type in (left, right)))
     if _are_exact(left, right):
         both = _digits_of(left), _digits_of(right)
         return DECIMAL if None in both else _decimal(*map(max, *both))
@@ -377,7 +400,7 @@ def _to_time(value: SqlValue, to: SqlType) -> time:
     if isinstance(value, datetime):
         return value.time().replace(fold=0)
     if not isinstance(value, time):
-        return time_of(value).replace(fold=is_marking.get() and bool(_find_zone(value)))
+        return time_of(value).replace(fold=bool(_find_zone(value)))
     utc: datetime = without_zone(datetime.combine(EPOCH, value))
     return utc.time()
 
@@ -452,6 +475,18 @@ def _to_bytes(value: SqlValue) -> bytes | None:
     return None if isinstance(value, int) else bytes(value)  # Python would allocate that many zero bytes.
 
 
+def _to_string(value: SqlValue, to: SqlType) -> str | None:
+    if to != UUID:
+        return _to_text(value, to)
+    return str(standard_uuid(value)) if is_uuid(value) else None
+
+
+def _to_interval(value: SqlValue, to: SqlType) -> timedelta | Months | None:
+    if isinstance(value, dict):  # as a result stores it
+        return Months(**value)
+    return value if isinstance(value, (timedelta, Months)) else parse_duration(value)
+
+
 def _to_list(value: SqlValue, to: SqlType) -> list[SqlValue]:
     if not isinstance(value, (list, tuple)):
         raise TypeError
@@ -475,11 +510,12 @@ _CASTS: Final[dict[str, Callable[[Any, SqlType], Any]]] = {
     "BIGINT": _to_integer,
     "DOUBLE": _to_double,
     "DECIMAL": _to_decimal,
-    "STRING": _to_text,
+    "STRING": _to_string,
     "BYTES": lambda value, to: value.encode() if isinstance(value, str) else _to_bytes(value),
     "DATE": lambda value, to: to_date(value),
     "TIME": _to_time,
     "TIMESTAMP": lambda value, to: to_timestamp(value),
+    "INTERVAL": _to_interval,
     "ARRAY": _to_list,
     "MAP": _to_map,
     "STRUCT": _to_struct,

@@ -1,9 +1,7 @@
 """SQL functions on URLs."""
 
-from __future__ import annotations
-
 from typing import Final
-from urllib.parse import parse_qs, quote_plus, unquote, unquote_plus, urlsplit
+lazy from urllib.parse import parse_qs, quote_plus, unquote, unquote_plus, urlsplit
 
 from streamlog.sql.functions.signatures import Definitions, Implementation
 from streamlog.sql.functions.types import INTEGER, STRING

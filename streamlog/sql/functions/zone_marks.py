@@ -8,12 +8,8 @@ JSON all ignore it, so a marked time has the same keys and results as any other.
 a time must first spell out its mark, with `with_zones` or `with_offsets`.
 """
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from datetime import UTC, datetime, time
+from collections.abc import Callable
+from datetime import UTC, time
 from operator import attrgetter
 from types import NoneType
 from typing import Final
@@ -21,30 +17,20 @@ from typing import Final
 import msgspec
 
 from streamlog._native import speedups
+from streamlog.dates import datetime
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values.times import EPOCH, in_utc
 
 CLOCK_TYPES: Final = ("TIME", "TIMESTAMP")
 """The SQL types whose values can be marked."""
-is_marking: Final = ContextVar("streamlog.sql.marks_zones", default=False)
 _NAIVE_EPOCH: Final = EPOCH.replace(tzinfo=None)
 _has_folds = getattr(speedups, "has_folds", None)
-
-
-@contextmanager
-def marking_zones(is_enabled: bool = True) -> Iterator[None]:
-    """Mark the times with a zone that the current thread decodes."""
-    token = is_marking.set(is_enabled)
-    try:
-        yield
-    finally:
-        is_marking.reset(token)
 
 
 def without_zone(value: SqlValue) -> SqlValue:
     """Convert an aware `datetime` to a TIMESTAMP. Return any other value unchanged."""
     naive = in_utc(value)
-    return naive.replace(fold=1) if naive is not value and is_marking.get() else naive
+    return naive.replace(fold=1) if naive is not value else naive
 
 
 def has_marks(column: Column) -> bool:

@@ -3,8 +3,6 @@
 Only newly submitted statements are checked, so a stored persistent query with such a clause still runs.
 """
 
-from __future__ import annotations
-
 from streamlog.sql.functions.constants import IN_NEW_STATEMENTS, check_constants
 from streamlog.sql.functions.limits import WINDOWS_PER_RECORD_MAX
 from streamlog.sql.lexer import error_at

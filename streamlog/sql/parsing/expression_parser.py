@@ -4,13 +4,12 @@ Only keywords that begin or structure a clause are reserved, and any `"quoted id
 Syntax errors report the position, the expected tokens and the closest matching keyword.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from streamlog.errors.wording import closest
-from streamlog.sql.lexer import Token, error_at, words_of
+from streamlog.sql.functions.types import NAMES, SYNONYMS
+from streamlog.sql.lexer import Token, error_at, quoted, words_of
 from streamlog.sql.parsing import phrases
 from streamlog.sql.parsing.unsupported import unsupported_near
 from streamlog.sql.syntax import (
@@ -39,8 +38,6 @@ from streamlog.sql.syntax import (
     Type,
     Unary,
 )
-
-T = TypeVar("T")
 
 DEPTH_MAX: Final = 100
 """The maximum nesting depth of expressions. It prevents Python's stack from overflowing."""
@@ -71,6 +68,7 @@ RESERVED: Final = frozenset(
     }
     - {"OFFSET", "CROSS"}
 )  # fmt: skip
+_AFTER_NAMES: Final = {*CLAUSES, *BINDING, ",", ")", ";", "FROM", "AS", "ASC", "DESC", "THEN"} - {"-", "NOT"}
 NO_ALIAS: Final = RESERVED | {"OFFSET", "FETCH", "CROSS", "USING", "ILIKE", "UNION", "EXCEPT", "INTERSECT"}
 """Keywords that are never parsed as an implicit alias, that is, one without AS."""
 
@@ -119,7 +117,24 @@ class ExpressionParser:
             word.at,
             word.width,
             f"unexpected {what}; expected {expected}",
-            _nearest(word, words or wanted),
+            self._quoting_hint(wanted) or _nearest(word, words or wanted),
+        )
+
+    def _quoting_hint(self, wanted: Sequence[str]) -> str:
+        """Return the advice for a reserved word that seems to be meant as a name, or else an empty string."""
+        word = self._word
+        if word.kind != "word" or word.upper not in RESERVED or not wanted[0].startswith(("a ", "an ")):
+            return ""
+        after = self._words[self._place + 1]
+        ends_name = (
+            after.kind == "end"
+            or after.upper in _AFTER_NAMES
+            or SYNONYMS.get(after.upper, after.upper) in NAMES
+        )
+        return (
+            f"; {word.upper} is a reserved word, so quote it as a name: {quoted(word.text)}"
+            if ends_name
+            else ""
         )
 
     def _name(self, what: str = "a name") -> str:
@@ -142,7 +157,7 @@ class ExpressionParser:
             self._place += 2
         return name
 
-    def _list(self, item: Callable[[], T], end: str | None = None) -> tuple[T, ...]:
+    def _list[T](self, item: Callable[[], T], end: str | None = None) -> tuple[T, ...]:
         """Parse a comma-separated list, and consume the closing token `end` if one is given."""
         found: list[T] = []
         if end is not None and self._take(end):

@@ -1,7 +1,5 @@
 """The statement parser, with one method for each kind of statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -48,8 +46,8 @@ STATEMENTS: Final = (
     *("ACCEPT", "REBUILD"),
 )
 _UNSUPPORTED: Final = {
-    "UPDATE": "INSERT a row with the same key to replace it",
-    "DELETE": "write a tombstone, a record with the row's key and a null value",
+    "UPDATE": "INSERT a row with the same key to replace it, or call the table's update_all() in Python",
+    "DELETE": "write a tombstone (the row's key with a null value), or call the table's update_all() in Python",
     "RUN": "run a file with `streamlog sql FILE`, or pass its text to cluster.sql()",
 }
 

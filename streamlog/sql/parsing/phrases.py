@@ -10,11 +10,9 @@ PERCENTILE_CONT(0.9) WITHIN GROUP (ORDER BY x)  PERCENTILE_CONT(x, 0.9)
 DATE '2026-01-05'                               CAST('2026-01-05' AS DATE)
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -42,9 +40,7 @@ from streamlog.sql.syntax import (
     Subquery,
     Type,
 )
-
-if TYPE_CHECKING:
-    from streamlog.sql.parsing.expression_parser import ExpressionParser
+lazy from streamlog.sql.parsing.expression_parser import ExpressionParser
 
 _MS: Final = timedelta(milliseconds=1)
 _FLOOR_UNITS: Final = ("YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")

@@ -1,7 +1,5 @@
 """Resolve `orders.id` and `shop.orders.id` to the source `shop.orders`, whose name contains a dot."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

@@ -1,10 +1,8 @@
 """The parser for SELECT, with one method for each clause."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -27,8 +25,6 @@ from streamlog.sql.syntax import (
     TableReference,
     Window,
 )
-
-T = TypeVar("T")
 
 SOURCES_MAX: Final = 1_000
 """The maximum number of sources in a WITH query, after the names of other WITH queries are expanded."""
@@ -188,7 +184,7 @@ class QueryParser(ExpressionParser):
         self._need("AS")
         return name.upper(), phrases.over_definition(self, Over("", (), at=word.at, width=word.width))
 
-    def _with_windows(self, nodes: tuple[T, ...], named: Mapping[str, Over]) -> tuple[T, ...]:
+    def _with_windows[T](self, nodes: tuple[T, ...], named: Mapping[str, Over]) -> tuple[T, ...]:
         """Replace each `OVER name` with its definition."""
 
         def defined(node: Node) -> Node | None:

@@ -4,8 +4,6 @@ Equal strings denote equal computations. Source positions, whitespace and the ca
 output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
@@ -20,7 +18,7 @@ def written(node: syntax.Node, parameters: Parameters = ()) -> str:
     return _WRITTEN[type(node)](node, lambda inner: written(inner, parameters))
 
 
-Write = Callable[[syntax.Node], str]
+type Write = Callable[[syntax.Node], str]
 
 
 def _value(value: SqlValue) -> str:

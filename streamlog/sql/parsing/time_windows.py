@@ -7,11 +7,9 @@ GROUP BY k, TUMBLE(ts, size)                             `Query.window`, like th
 TUMBLE_START(ts, size)                                   FROM_UNIXTIME(windowstart)
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -31,9 +29,7 @@ from streamlog.sql.syntax import (
 )
 from streamlog.values.calendars import UNITS, Calendar
 from streamlog.values.zones import zone_of
-
-if TYPE_CHECKING:
-    from streamlog.sql.parsing.query_parser import QueryParser
+lazy from streamlog.sql.parsing.query_parser import QueryParser
 
 KINDS: Final = {"TUMBLE": "TUMBLING", "HOP": "HOPPING", "SESSION": "SESSION"}
 _INTERVALS: Final = {

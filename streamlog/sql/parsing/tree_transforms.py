@@ -1,7 +1,5 @@
 """Traverse, compare and transform syntax trees."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial, reduce

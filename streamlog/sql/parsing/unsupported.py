@@ -1,7 +1,5 @@
 """Recognize forms of other SQL dialects that are not supported, and explain what to write instead."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import pairwise
@@ -34,6 +32,7 @@ _FORMS: Final = {
     r"GROUPS(?= (BETWEEN|UNBOUNDED|CURRENT|number))": "select DENSE_RANK() in a subquery, and use RANGE over it",
     r"EXCLUDE (CURRENT|GROUP|TIES)": "combine the results of a frame before the row and of one after it",
     r"IGNORE NULLS": "use LATEST_BY_OFFSET(x) OVER (...) or EARLIEST_BY_OFFSET(x) OVER (...), which skip NULL",
+    r"AT TIME ZONE": "write CONVERT_TZ(time, 'UTC', 'Europe/Berlin') for the local time in a zone",
     r"SIMILAR TO": "use REGEXP_MATCHES(string, pattern)",
     r"(UN)?PIVOT": "use aggregates with FILTER (WHERE ...) to make columns, and UNION ALL to make rows",
     r"(?<=SELECT )TOP(?= number)": "use LIMIT",

@@ -1,10 +1,8 @@
 """Lay out and check the columns of a statement that writes to a topic of `declare_topic`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.errors import SqlError
@@ -21,9 +19,7 @@ from streamlog.sql.persistent.planner import Continuous, spelled
 from streamlog.values.descriptions import TABLE, TEXT, Description, merged
 from streamlog.values.fitting import RowFitter, way_to_write
 from streamlog.values.shapes import Misfit, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.sql.context import Context
 
 
 class DeclaredTarget:

@@ -1,11 +1,9 @@
 """Resolve the names in a statement to topics and their columns, and build applications for queries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,27 +15,31 @@ from streamlog.errors.wording import closest
 from streamlog.format.batch_columnar import COPY_PREFIX
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.counted_casts import tried_columns
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_other_spellings, with_rare_fields
-from streamlog.sql.columns.shifted_times import shifts_time
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.zoned_windows import zoned_event_time
 from streamlog.sql.formats.inference import SAMPLE_RECORDS
+from streamlog.sql.functions.held_types import ANY_UUID, RAW_UUID
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
+from streamlog.sql.persistent.catalogue.actual_types import (
+    ACTUAL_TYPES,
+    INFERS_TRAITS,
+    described_types,
+    encoded,
+    remembered_types,
+)
 from streamlog.sql.persistent.catalogue.application_outputs import (
     OUTPUT_TYPES,
     apply_output_types,
     with_decimal_keys,
 )
-from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
-from streamlog.sql.persistent.catalogue.key_zones import has_zones, names_in_keys
 from streamlog.sql.persistent.catalogue.readings import (
     implied_table,
     implies_lookups,
@@ -45,34 +47,37 @@ from streamlog.sql.persistent.catalogue.readings import (
     undeclared_versions,
 )
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, KSQLDB, STANDARD, QueryOptions
-from streamlog.sql.persistent.catalogue.stored_traits import StatementTraits
-from streamlog.sql.persistent.common.inputs import (
+from streamlog.sql.persistent.common.subquery_order import check_subquery_order
+from streamlog.sql.typedefs import Parameters
+from streamlog.values.calendars import Calendar
+from streamlog.values.descriptions import TABLE
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.columns.counted_casts import tried_columns
+lazy from streamlog.sql.columns.shifted_times import shifts_time
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.sql.persistent.catalogue.key_zones import has_zones, names_in_keys
+lazy from streamlog.sql.persistent.common.inputs import (
     QuerySource,
     SingleSource,
     respelled_sources,
     side_of,
     with_key_checks,
 )
-from streamlog.sql.persistent.common.join_keys import check_windowed_keys
-from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
-from streamlog.sql.persistent.common.subquery_order import check_subquery_order
-from streamlog.sql.persistent.common.view_versions import ends_of_lost_versions
-from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.sql.persistent.simple.join_plan import JoinPlan
-from streamlog.sql.persistent.simple.joins import JoinedSources
-from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.typedefs import Parameters
-from streamlog.streams.for_sql.deployment import read_committed, read_recorded
-from streamlog.streams.for_sql.programs import Hooks, Streams
-from streamlog.streams.for_sql.steps import LookupRule
-from streamlog.values.calendars import Calendar
-from streamlog.values.descriptions import TABLE
+lazy from streamlog.sql.persistent.common.join_keys import check_windowed_keys
+lazy from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
+lazy from streamlog.sql.persistent.common.view_versions import ends_of_lost_versions
+lazy from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
+lazy from streamlog.sql.persistent.nested.query import NestedQuery
+lazy from streamlog.sql.persistent.simple.join_plan import JoinPlan
+lazy from streamlog.sql.persistent.simple.joins import JoinedSources
+lazy from streamlog.sql.persistent.simple.query import SimpleQuery
+lazy from streamlog.sql.semantics import TRUNCATED_QUOTIENTS
+lazy from streamlog.streams.for_sql.deployment import read_committed, read_recorded
+lazy from streamlog.streams.for_sql.programs import Hooks, Streams
+lazy from streamlog.streams.for_sql.running import reset
+lazy from streamlog.streams.for_sql.steps import LookupRule
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-
-Continuous = SimpleQuery | NestedQuery
+type Continuous = SimpleQuery | NestedQuery
 
 _KEY_VERSION: Final = " key"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the version of its undeclared keys."""
@@ -141,10 +146,6 @@ class Planner:
         """Resolve a source of a stored query, with the columns that the query knows."""
         return self._resolve(entry.query or "", source, _Use(before=entry, is_new=False))[1]
 
-    def traits(self, stored: CatalogueEntry | None = None) -> StatementTraits:
-        """Return the traits for a new statement, or for a stored query."""
-        return StatementTraits(self._catalogue, self.stored_source, stored)
-
     def with_current_classes(self, entry: CatalogueEntry) -> CatalogueEntry:
         """Give a stored query the current description of each source's class, if it has the same columns.
 
@@ -155,10 +156,7 @@ class Planner:
             if source.reading is not None:
                 reading = self._reading(source.name, _Use(before=entry), may_be_table=True)
                 found = entry.found | {source.name + _READING: msgspec.json.encode(reading).decode()}
-                if (
-                    self.stored_source(candidate := replace(entry, found=found), node).columns
-                    == source.columns
-                ):
+                if self.stored_source(candidate := replace(entry, found=found), node).found == source.found:
                     entry = candidate
         return entry
 
@@ -189,6 +187,8 @@ class Planner:
             reading=reading,
             rare_columns=rare_columns if isinstance(rare_columns, dict) else None,
             line_use=None if before is None else before.found.get(name + _LINE_USE),
+            truncates=before is not None
+            and (before.is_outdated or TRUNCATED_QUOTIENTS in before.earlier_rules),
         )
         source.has_definition = known is not None
         source.declaration = known
@@ -254,6 +254,7 @@ class Planner:
         query = use.query or (query_of(before) if before is not None and before.query else None)
         is_stored = before is not None and before.query and topic.name in self.inputs(before)
         apply_output_types(topic, query, before if is_stored else None)
+        _apply_actual_types(topic, source.name, use, before if is_stored else None)
         if query is not None and "TRY_CAST" in text.upper():
             topic.tried_columns = tried_columns(text, query)
         topic.shifts_time = query is not None and "CONVERT_TZ" in text.upper() and shifts_time(query, source)
@@ -263,8 +264,8 @@ class Planner:
     def is_ksqldb(self, entry: CatalogueEntry) -> bool:
         """Return whether a stream, table or stored query is in ksqlDB's dialect, and so gives ksqlDB's results.
 
-        A stream or table over a topic is in that dialect if its WITH clause names a format. A query and its result are
-        if one of its sources is, unless the statement decides with the property `semantics`.
+        That is decided when it is created. If an earlier release has created it, a stream or table over a topic is in
+        that dialect if its WITH clause names a format, and a query if one of its sources is.
         """
         if entry.is_ksqldb is not None:
             return entry.is_ksqldb
@@ -335,6 +336,7 @@ class Planner:
             chosen = rules or (None if is_ksqldb else STANDARD)
             options = QueryOptions(
                 is_earlier=stored is not None and stored.options.is_earlier and rules == KSQLDB,
+                reads_text=stored is not None and stored.options.reads_text,
                 is_simple=None if rules is None else stored is not None and is_simple(stored),
                 reads_tombstones=chosen == STANDARD and (rules == STANDARD or combines_rows(query)),
             )
@@ -427,7 +429,7 @@ class Planner:
     ) -> Continuous:
         if (before := use.before) is not None:
             before.check_version()
-        written, nodes = query, sources_of(query)
+        nodes = sources_of(query)
         is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
         # A stored query keeps its planner, and the simple one has no use for ORDER BY.
         ignores_order = before is not None and before.rules == KSQLDB and text == before.query
@@ -451,15 +453,6 @@ class Planner:
         sources = [side.source for side in sides]
         query = _with_integer_division(query) if options.is_earlier else query
         self._prepare(text, query, sources, before)
-        traits = self.traits(None if use.is_new else before)
-        if before is not None and before.query and _repeats(written, query_of(before)):
-            traits.keep_order_of(before)
-        query = traits.rewritten(
-            query,
-            lambda node: by_name[node.name.upper()].source,
-            parameters,
-            joins_text=use.key_forms.has_raw_uuids,
-        )
 
         def plan() -> Continuous:
             return self._planned(text, query, parameters, use, rules, sides, by_name, is_nested)
@@ -480,7 +473,9 @@ class Planner:
         persistent.options = replace(options, is_simple=isinstance(persistent, SimpleQuery))
         persistent.is_ksqldb = use.is_ksqldb
         persistent.respelled = respelled_sources(sides)
-        persistent.found = {**_found(sources), **traits.found}
+        persistent.found = _found(sources)
+        if before is not None and options.reads_text and INFERS_TRAITS in before.found:
+            persistent.found[INFERS_TRAITS] = "true"
         return persistent
 
     def _planned(
@@ -626,8 +621,6 @@ class Planner:
 
     def reset(self, entry: CatalogueEntry) -> None:
         """Delete a query's state, even if its sources or the functions it calls no longer exist."""
-        from streamlog.streams.for_sql.running import reset
-
         try:
             app = self.application(entry)
         except SqlError, UnknownTopicOrPartitionError:
@@ -670,6 +663,10 @@ class Planner:
                     left += self.inputs(entry)
         return found
 
+    def follows_inputs(self, entry: CatalogueEntry) -> bool:
+        """Return whether a query stays up to date while it has no new input: it runs, and holds no results back."""
+        return not (entry.is_paused or can_hold_results(query_of(entry)))
+
     def feeding(self, names: Sequence[str]) -> list[CatalogueEntry]:
         """Return the queries that feed the named streams or tables, upstream queries first."""
         found: dict[str, CatalogueEntry] = {}
@@ -687,6 +684,18 @@ class Planner:
         return list(found.values())
 
 
+def _apply_actual_types(topic: TopicSource, name: str, use: _Use, stored: CatalogueEntry | None) -> None:
+    """Give the strings of a source their types. `stored` is the query's entry, if it already reads the topic."""
+    reads_text = stored is not None and stored.options.reads_text
+    topic.keeps_event_time = not use.is_pull
+    if stored is not None and (reads_text or topic.name + ACTUAL_TYPES in stored.found):
+        topic.remembered_types = remembered_types(stored.found, topic.name, name)
+    if stored is not None and reads_text:
+        topic.uuid_text = RAW_UUID if stored.key_forms.has_raw_uuids else ANY_UUID
+    infers_keys = stored is None or not reads_text or INFERS_TRAITS in stored.found
+    topic.use_actual_types(described_types(topic, infers_keys))
+
+
 def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
     """Return what a query has learned about its undeclared sources, for `CatalogueEntry.found`."""
     found = {source.name: as_text(inferred) for source in sources if (inferred := source.found)}
@@ -700,6 +709,8 @@ def _found(sources: Sequence[TopicSource]) -> dict[str, str | dict[str, str]]:
             found[source.name + _LINE_USE] = source.line_use
         if source.rare_columns:
             found[source.name + _RARE_COLUMNS] = as_text(dict(source.rare_columns))
+        if source.inferred_types or not source.is_declared:
+            found[source.name + ACTUAL_TYPES] = encoded(source.inferred_types)
         if source.reading is not None:
             found[source.name + _READING] = msgspec.json.encode(source.reading).decode()
         if source.output_types is not None:
@@ -749,13 +760,6 @@ def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Que
         return node if node is None or node.grace_ms is not None else replace(node, grace_ms=grace_ms)
 
     return replace(query, window=with_default(query.window), joins=tuple(map(with_default, query.joins)))
-
-
-def _repeats(query: syntax.Query, stored: syntax.Query) -> bool:
-    """Return whether a query equals a stored one, which has the columns that a `*` was expanded to."""
-    if any(isinstance(item.expression, syntax.Star) for item in query.select):
-        query = replace(query, select=stored.select)
-    return fingerprint(query) == fingerprint(stored)
 
 
 def query_of(entry: CatalogueEntry) -> syntax.Query:

@@ -6,8 +6,6 @@ runs once, as `SELECT SUM(cents), p.order_id FROM payments p GROUP BY p.order_id
 its `o.id` in that result. LIMIT and OFFSET apply to the rows of each key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
@@ -17,11 +15,13 @@ from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns.held_values import with_uuid_keys
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, is_aggregate
 from streamlog.sql.columns.scope import Scope
 from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.types import MOMENTS, UNKNOWN, SqlType, type_of_value
+from streamlog.sql.functions.uuids import standard_uuids
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, columns_in, conditions_of, conjunction, parts_of
 from streamlog.sql.pull.hash_join import KeyIndex
@@ -167,6 +167,9 @@ class OuterReferences:
                 types["outer"] = rows.check(outer).type
         equality = syntax.Binary("=", syntax.Name("inner"), syntax.Name("outer"), at=at, width=width)
         ExpressionEvaluator(self._text, types, ()).check(equality)
+        pair = replace(equality, left=inner, right=outer)
+        pair = with_uuid_keys(pair, lambda key: types["inner" if key is inner else "outer"])
+        inner, outer = pair.left, pair.right
         names = {type.name for type in types.values()}
         if (types["inner"].name, types["outer"].name) == ("DECIMAL", "DOUBLE"):
             # Several decimals can equal one DOUBLE, and must then form one group.
@@ -215,12 +218,14 @@ class KeyedResult:
         check_one_row(self._text, self._node, len(values))
         return values[0] if values else None
 
-    def contains(self, value: SqlValue, *keys: SqlValue) -> bool | None:
+    def contains(self, value: SqlValue, *keys: SqlValue, are_uuids: bool) -> bool | None:
         """Evaluate `value IN (subquery)`."""
         rows = self._index.rows_of(keys)
         first = rows[0] if rows else None
         if first not in self._members:
-            self._members[first] = InValues(self._column(rows))
+            self._members[first] = InValues(
+                standard_uuids(self._column(rows)) if are_uuids else self._column(rows)
+            )
         return self._members[first].contains(value, False)
 
     def _kept(self, rows: Sequence[int]) -> range:

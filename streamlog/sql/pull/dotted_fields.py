@@ -1,7 +1,5 @@
 """Read `address.city` as `address->city`, unless a source named `address` has a column `city`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 Windows and aggregates come from `streams`. All input is available from the start, so no record is late.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import compress
@@ -17,28 +15,15 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Plan
 from streamlog.sql.columns.sort import GroupKeys, representatives
 from streamlog.sql.columns.vectors import append_by_key
-from streamlog.sql.columns.window_tables import window_times
 from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
-from streamlog.sql.functions.fitting import comparable_column
 from streamlog.sql.functions.types import ANY, TEMPORAL
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint
-from streamlog.sql.pull.row_order import InRowOrder
 from streamlog.sql.typedefs import Block, Column, SqlValue
-from streamlog.streams.for_sql.aggregates import (
-    Aggregate,
-    Aggregates,
-    AggregateState,
-    Max,
-    Min,
-    Partial,
-    session,
-    sum_,
-)
+from streamlog.streams.for_sql.aggregates import Aggregate, Max, Min, session, sum_
 from streamlog.streams.for_sql.rows import (
     CalendarWindows,
-    Key,
     TimeWindows,
     has_none,
     hopping,
@@ -46,6 +31,11 @@ from streamlog.streams.for_sql.rows import (
     tumbling,
     types_in,
 )
+lazy from streamlog.sql.columns.window_tables import window_times
+lazy from streamlog.sql.functions.fitting import comparable_column
+lazy from streamlog.sql.pull.row_order import InRowOrder
+lazy from streamlog.streams.for_sql.aggregates import Aggregates, AggregateState, Partial
+lazy from streamlog.streams.for_sql.rows import Key
 
 _NEVER_LATE_MS: Final = 1 << 62
 _BUFFERED_BLOCKS: Final = 32
@@ -144,7 +134,7 @@ def _argument(rows: ExpressionEvaluator, call: AggregateCall, block: Block, coun
 
 def _orders_others(call: AggregateCall) -> bool:
     """Return whether an aggregate orders dates, times or values of unknown type."""
-    return call.about.compares and call.types[0].name in (*TEMPORAL, ANY)
+    return call.about.compares and call.types[0].name in (*TEMPORAL, "INTERVAL", ANY)
 
 
 def _needs_conversion(call: AggregateCall) -> bool:

@@ -4,11 +4,8 @@ No statistics are needed to find the smaller side: both are read alternately unt
 `SMALL_ROWS` rows is always the one that is held, which keeps the result in the order of the left side.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import date
 from decimal import Decimal
 from functools import partial
 from itertools import compress, repeat
@@ -18,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.dates import date
 from streamlog.sql import provenance
 from streamlog.sql.columns.sort import GroupKeys, representatives
 from streamlog.sql.functions.identity import are_several, as_fraction
@@ -33,7 +31,7 @@ PAIRS_MAX: Final = 100_000
 _FLAGS: Final[dict[Any, int]] = {True: 1, False: 0, "true": 1, "false": 0}
 """TRUE equals both 1 and its text, but 1 is serialized differently."""
 _FRACTIONS: Final = {"float": float, "decimal": Decimal}
-Blocks = Iterator[tuple[int, Block]]
+type Blocks = Iterator[tuple[int, Block]]
 
 
 class HashJoinInput(msgspec.Struct):

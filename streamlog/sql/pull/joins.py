@@ -7,16 +7,15 @@ clause is evaluated for each remaining pair. WHERE conditions on a single source
 that fewer rows are held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import datetime
 from functools import partial, reduce
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
+from streamlog.sql.columns.held_values import with_uuid_keys
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named, QueryInput, filtered, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable
 from streamlog.sql.conversions import reject
@@ -147,6 +146,7 @@ class JoinedRows:
         """Return the (left, right) operands of an equality between the two sides of a join, or None."""
         if not isinstance(part, syntax.Binary) or part.operator != "=":
             return None
+        part = with_uuid_keys(part, self._of[number].type_of)
         of = [self._numbers(number, operand) for operand in (part.left, part.right)]
         if not all(of):
             return None

@@ -10,13 +10,11 @@ limits the query to windows that are still retained. The topic is also read if c
 give another row: its results call NOW() or a similar function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -25,23 +23,24 @@ from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.scan import Scan
-from streamlog.sql.columns.time_strings import is_time_string, spelling_range
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
-from streamlog.sql.functions.types import SqlType, cast
+from streamlog.sql.formats.column_decoders import identifying
+from streamlog.sql.functions.held_types import STANDARD_UUID, TIME_TEXT
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.uuids import is_other_spelling
 from streamlog.sql.parsing.tree_transforms import conditions_of
-from streamlog.sql.persistent.common.volatility import is_deterministic
-from streamlog.sql.persistent.simple.group_by import NULL_STORE, STORE
-from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.values.described_values import BINARY_FORMATS
-from streamlog.values.keys import written_key
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.sql.pull.key_lookup import KeyLookup
-    from streamlog.streams.for_sql.programs import Streams
-    from streamlog.streams.for_sql.running import StoreView
+lazy from streamlog.sql.columns.time_strings import is_time_string, spelling_range
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.sql.persistent.common.volatility import is_deterministic
+lazy from streamlog.sql.persistent.simple.group_by import NULL_STORE, STORE
+lazy from streamlog.sql.persistent.simple.query import SimpleQuery
+lazy from streamlog.sql.pull.key_lookup import KeyLookup
+lazy from streamlog.streams.for_sql.programs import Streams
+lazy from streamlog.streams.for_sql.running import StoreView
+lazy from streamlog.values.keys import written_key
 
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT")
 """Types for which equal values serialize to equal keys."""
@@ -123,29 +122,36 @@ class MaterializedTable:
         return narrow
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
-        app = self._app()
-        found = None
-        if app is not None and not follows and self.topic.is_in_values(names):
-            if self._view is None or self._view[0] is not app:
-                self._view = (
-                    app,
-                    [app.store(name) for name in (STORE, NULL_STORE) if name in app.program.aggregates],
-                )
-            # The topic is read instead if the query has only just started, or has failed on the result of a group.
-            with suppress(IllegalStateError, SqlError):
-                found = self._stored(self._view[1])
-        if found is None:
+        parts = self.stored_rows() if not follows and self.topic.is_in_values(names) else None
+        if parts is None:
             scan = Scan(self.topic)
             scan.lookup = self.lookup
             yield from self.topic.blocks(names, follows) if follows else scan.blocks(names)
-            return
+        for part in parts or ():
+            yield len(part), self.topic.block(part, names)
+
+    def stored_rows(self) -> list[Columns] | None:
+        """Return the rows that can match as records with keys and values, or None if the topic must be read."""
+        if (app := self._app()) is None:
+            return None
+        if self._view is None or self._view[0] is not app:
+            self._view = (
+                app,
+                [app.store(name) for name in (STORE, NULL_STORE) if name in app.program.aggregates],
+            )
+        found = None
+        # The topic is read instead if the query has only just started, or has failed on the result of a group.
+        with suppress(IllegalStateError, SqlError):
+            found = self._stored(self._view[1])
+        if found is None:
+            return None
         keys, values = found
         if None in values:  # HAVING excludes these rows.
             keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
             values = [value for value in values if value is not None]
-        if keys:
-            part = Columns(self.topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
-            yield len(keys), self.topic.block(part, names)
+        return (
+            [Columns(self.topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)] if keys else []
+        )
 
     def _stored(self, views: list[StoreView]) -> tuple[list[bytes], list[bytes | None]] | None:
         """Return keys and values in the topic's format, or None if some windows may have been evicted."""
@@ -182,6 +188,11 @@ class MaterializedTable:
             else comparison.value.value
         )
 
+    def _is_plain(self, comparison: _Compared, number: int) -> bool:
+        """Return whether a grouping string that holds another type is still compared by its text."""
+        held = self._types[number].holds
+        return held == TIME_TEXT or (held == STANDARD_UUID and not is_other_spelling(self._value(comparison)))
+
     def _ranges(self) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the range of keys that can match the conditions. The end is exclusive.
 
@@ -191,11 +202,11 @@ class MaterializedTable:
         start, end = b"", None
         for comparison in self._compared:
             number = self._groups.get(comparison.column)
-            if number is None:
+            if number is None or (self._types[number].holds and not self._is_plain(comparison, number)):
                 continue
             value, type = self._value(comparison), self._types[number].name
             if comparison.sign == "=" and (type in _KEYS or (type == "ANY" and isinstance(value, str))):
-                values[number] = value if type == "ANY" else cast(value, self._types[number])
+                (values[number],) = identifying([value], self._types[number])
             # Strings sort in the same order as their UTF-8 bytes.
             elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):
                 if is_time_string(value):

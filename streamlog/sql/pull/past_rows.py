@@ -1,15 +1,9 @@
 """Check the sources of a pull query that have FOR SYSTEM_TIME AS OF. Such a query finds only the current rows."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.reading.compacted_offsets import is_compacted_after
 from streamlog.errors import SqlError
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.columns.topic_source import TopicSource
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.columns.topic_source import TopicSource
 
 
 def check_unchanged(cluster: Cluster, topic: TopicSource) -> None:

@@ -1,51 +1,27 @@
 """A cache of compiled pull queries, such as `SELECT * FROM per_page WHERE page = ?`.
 
-A query on a materialized table in this process is planned and compiled once, then reused with different
-parameters until the catalogue or a function that it calls changes. `prepared_lookups` does that for other key lookups.
+A plan serves all executions of one text whose parameters have the same forms. `prepared_query` decides whether it
+can be kept, and for how long it holds.
 """
 
-from __future__ import annotations
-
-from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
-
-import msgspec
+from collections.abc import Hashable
+from typing import Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.plan import ExpressionEvaluator
-from streamlog.sql.columns.scope import ParameterValues
-from streamlog.sql.columns.time_strings import is_time_string
 from streamlog.sql.conversions import be_strict
-from streamlog.sql.declared.traits import Traits
-from streamlog.sql.functions.comparable_forms import is_other_spelling
-from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
-from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.functions.uuids import is_other_spelling
 from streamlog.sql.persistent.common.subquery_order import check_sort_keys
-from streamlog.sql.pull.dotted_fields import with_dotted_fields
-from streamlog.sql.pull.materialized_tables import MaterializedTable
-from streamlog.sql.pull.prepared_lookups import PreparedLookup
-from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.sources import ask, declared_answer, depends
-from streamlog.sql.typedefs import Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+from streamlog.sql.pull.prepared_query import PreparedQuery
+from streamlog.sql.pull.pull_query import ColumnarResult
+from streamlog.sql.pull.sources import ask, depends
+from streamlog.sql.typedefs import Parameters, SqlValue
+lazy from streamlog.client.rows import Rows
+lazy from streamlog.sql.columns.time_strings import is_time_string
+lazy from streamlog.sql.context import Context
+lazy from streamlog.streams.for_sql.rows import is_non_iso_date
 
 KEPT_MAX: Final = 256
-
-
-class _Ready(msgspec.Struct):
-    """A compiled query and the information needed to check that it is still valid."""
-
-    question: PullQuery
-    table: MaterializedTable
-    catalogue_end: int
-    entries: list[CatalogueEntry]
-    """The persistent queries that feed the table."""
-    functions: dict[str, ScalarFunction | None]
-    traits: Traits
 
 
 def _has_one_source(query: syntax.Query) -> bool:
@@ -57,9 +33,16 @@ def _has_one_source(query: syntax.Query) -> bool:
     )
 
 
-def _form_of(value: object) -> object:
-    """Return what a plan depends on in a parameter, apart from its type."""
-    return isinstance(value, str) and (is_time_string(value), is_other_spelling(value))
+def _form_of(value: object) -> tuple[object, ...]:
+    """Return what a plan depends on in a parameter, unless it marks the parameters as fixed."""
+    if isinstance(value, str):
+        return type(value), is_time_string(value), is_other_spelling(value), is_non_iso_date(value)
+    return type(value), type_of_parameter(value)
+
+
+def _is_one_statement(text: str) -> bool:
+    """Return whether a SQL string is certain to be one statement, which no variable can change."""
+    return ";" not in text.rstrip().removesuffix(";") and "${" not in text
 
 
 class PreparedQueries:
@@ -67,72 +50,65 @@ class PreparedQueries:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._kept: dict[Any, list[_Ready | PreparedLookup]] = {}
-        """The plans that are not in use. A query has several if threads have executed it concurrently."""
+        self._kept: dict[Hashable, list[PreparedQuery]] = {}
+        """The plans that are not in use. A query has several if threads have executed it concurrently.
 
-    def ask(self, text: str, query: syntax.Query, parameters: Parameters) -> ColumnarResult:
+        The key is the text and the forms of the parameters. If those do not identify the query, it also has the
+        query's position in the text, and the values of LIMIT and OFFSET.
+        """
+        self._direct: dict[str, dict[type, list[PreparedQuery]]] = {}
+        """Those of the same lists that have had a direct lookup, by text and class. It checks the form itself."""
+
+    def has(self, text: str, parameters: Parameters) -> bool:
+        """Return whether a SQL string is one query whose plan can be reused."""
+        return bool(self._kept.get((text, *map(_form_of, parameters))))
+
+    def is_lookup(self, text: str) -> bool:
+        """Return whether a SQL string with one parameter has had a plan for a direct lookup."""
+        return text in self._direct
+
+    def look_up(self, text: str, value: SqlValue) -> Rows | None:
+        """Execute a SQL string with one parameter as a direct lookup. Return None if it needs the general executor."""
+        try:
+            unused = self._direct[text][type(value)]
+            prepared = unused.pop()
+        except LookupError:
+            return None
+        rows = prepared.look_up(value)
+        unused.append(prepared)
+        return rows
+
+    def ask(self, text: str, query: syntax.Query, parameters: Parameters, has_counts: bool) -> ColumnarResult:
         """Execute a pull query, reusing its compiled form if possible.
+
+        Args:
+            text: The script that contains the query.
+            query: The parsed query.
+            parameters: The values of the script's placeholders.
+            has_counts: Whether the query's LIMIT or OFFSET came from a placeholder.
 
         Raises:
             SqlError: The query is invalid or cannot be evaluated.
         """
         be_strict(lambda: not self._context.planner.has_ksqldb_source(query))
-        types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
-        kind = (text, query.at, query.limit, query.offset, *types, *map(_form_of, parameters))
+        key: Hashable = (text, *map(_form_of, parameters))
+        is_whole_text = not has_counts and _is_one_statement(text)
+        if not is_whole_text:
+            key = key, query.at, query.limit, query.offset
         try:
-            ready = self._kept[kind].pop()
+            prepared = self._kept[key].pop()
         except LookupError:
-            ready = None
             check_sort_keys(text, query)
-        if ready is None and not _has_one_source(query):
-            return ask(self._context, text, query, parameters)
-        if not isinstance(ready, _Ready) or not self._is_right(ready):
-            lookup = (
-                ready if isinstance(ready, PreparedLookup) else PreparedLookup(self._context, text, query)
-            )
-            ready = self._made_ready(text, query, ParameterValues(parameters)) or lookup
-        if isinstance(ready, PreparedLookup):
-            found = ready.answer(parameters)
-            if ready.topic is None:
-                return found
-        else:
-            self._context.catch_up_queries(ready.entries)
-            ready.table.parameters = parameters
-            ready.question.bind(parameters)
-            found = declared_answer(ready.question, ready.traits)
-        if len(self._kept) >= KEPT_MAX:
-            self._kept.clear()
-        self._kept.setdefault(kind, []).append(ready)
-        return found
-
-    def _is_right(self, ready: _Ready) -> bool:
-        is_same = ready.catalogue_end == self._context.catalogue.end
-        return is_same and all(FUNCTIONS.get(name) is function for name, function in ready.functions.items())
-
-    def _made_ready(self, text: str, query: syntax.Query, parameters: ParameterValues) -> _Ready | None:
-        """Compile a query for reuse, or return None if it cannot be cached."""
-        context = self._context
-        name = query.source.name
-        source = query.source
-        table = context.stores.table(name)
-        if table is None:
-            return None
-        end = context.catalogue.end
-        columns = ExpressionEvaluator(text, table.columns, parameters, source.alias or name)
-        topic = table.topic
-        traits = context.planner.traits()
-        query = traits.rewritten(query, lambda _: topic, parameters, is_pull=True)
-        query = with_dotted_fields(query, [columns.scope()])
-        table = table.narrowed(query.where, parameters)
-        question = PullQuery(text, query, table, parameters, syntax.Name("rowtime"))
-        if parameters.are_fixed:
-            return None
-        calls = {part.name for part in parts_of(query) if isinstance(part, syntax.Call)}
-        return _Ready(
-            question,
-            table,
-            end,
-            context.planner.feeding([name]),
-            {call: FUNCTIONS.get(call) for call in calls},
-            traits.result,
-        )
+            if not _has_one_source(query):
+                return ask(self._context, text, query, parameters)
+            prepared = PreparedQuery(self._context, text, query)
+        result = prepared.answer(parameters)
+        if prepared.is_reusable:
+            if len(self._kept) >= KEPT_MAX:
+                self._kept.clear()
+                self._direct.clear()
+            unused = self._kept.setdefault(key, [])
+            if is_whole_text and len(parameters) == 1 and prepared.is_direct:
+                self._direct.setdefault(text, {})[type(parameters[0])] = unused
+            unused.append(prepared)
+        return result

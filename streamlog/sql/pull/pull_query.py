@@ -7,12 +7,10 @@ Rows flow through block by block, so an enclosing query can read the result as i
 ORDER BY without LIMIT hold all rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import compress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -31,20 +29,20 @@ from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.sort import GroupKeys, keys_of, ordered
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.columns.window_functions import over, with_common_type
-from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_of
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.pull.group_by import grouped
-from streamlog.sql.pull.key_lookup import equalities_in, key_lookup
+from streamlog.sql.pull.key_lookup import KeyLookup, equalities_in, key_lookup
 from streamlog.sql.pull.materialized_tables import MaterializedTable
-from streamlog.sql.pull.row_order import in_row_order
-from streamlog.sql.pull.top_rows import TopRows
 from streamlog.sql.typedefs import Block, Column, Parameters
+lazy from streamlog.sql.columns.window_functions import over, with_common_type
+lazy from streamlog.sql.columns.window_tables import check_time
+lazy from streamlog.sql.pull.row_order import in_row_order
+lazy from streamlog.sql.pull.top_rows import TopRows
 
-Chunk = tuple[int, list[Column]]
+type Chunk = tuple[int, list[Column]]
 """A number of result rows, and their columns."""
 _BUFFERED_ROWS: Final = 50_000
 _EXPLODED_ROWS: Final = 256
@@ -61,6 +59,19 @@ class ColumnarResult(msgspec.Struct):
     @property
     def rows(self) -> Rows:
         return Rows(self.names, list(zip(*self.columns, strict=True)), types=self.types)
+
+
+class Selection(NamedTuple):
+    """A query of the form `SELECT columns FROM table WHERE compared = ? ORDER BY columns LIMIT limit`."""
+
+    table: Scan | MaterializedTable
+    lookup: KeyLookup | None
+    """The lookup, if the compared column is the key."""
+    compared: str
+    columns: list[str]
+    """The columns of the result, followed by one for each item of `order`."""
+    order: Sequence[syntax.Order]
+    limit: int | None
 
 
 def answer(
@@ -159,9 +170,27 @@ class PullQuery:
         self._prefilter(None, None)
 
     @property
-    def indexed_topic(self) -> TopicSource | None:
-        """The query's topic, if its records are found by key and not by a scan."""
-        return self._table.topic if isinstance(self._table, Scan) and self._table.is_indexed else None
+    def unscanned_topic(self) -> TopicSource | None:
+        """The query's topic, if its rows are found by key, in a query's store, or were last read from memory."""
+        table = self._table
+        if isinstance(table, MaterializedTable):
+            return table.topic
+        return table.topic if isinstance(table, Scan) and (table.is_indexed or table.is_cached) else None
+
+    def selection(self) -> Selection | None:
+        """Describe the query if it only selects and sorts the columns of the rows in which one equals a parameter."""
+        query, rows, table = self._query, self._plan.rows, self._table
+        where = query.where
+        if not isinstance(where, syntax.Binary) or not isinstance(table, (Scan, MaterializedTable)):
+            return None
+        operands = {type(where.left), type(where.right)}
+        is_equality = where.operator == "=" and operands == {syntax.Name, syntax.Parameter}
+        omits_rows = self._plan.is_grouped or query.distinct_on or query.offset
+        has_columns = all(isinstance(expression, syntax.Name) for expression in self._expressions)
+        if not is_equality or omits_rows or self._overs or self._exploded.cubes or not has_columns:
+            return None
+        columns = [rows.used_by(expression)[0] for expression in self._expressions]
+        return Selection(table, self._lookup, rows.used_by(where)[0], columns, query.order_by, query.limit)
 
     def select_order(self) -> None:
         """Add `ROW_ORDER` to the result columns, unless the query groups or sorts its rows."""
@@ -200,6 +229,8 @@ class PullQuery:
             return [kept[row] for row in top.candidates(rows.compute(key, remaining(key), len(kept)))]
 
         self._table.prefilter(rows.used(expressions), select)
+        if key is None and self._table.topic.needs is not None:
+            self._table.topic.needs.restrict((rows.used(expressions), select))
 
     def _column_of(self, node: syntax.Node) -> syntax.Node | None:
         """Replace a window function call with a reference to the column that will hold its results."""
@@ -217,6 +248,8 @@ class PullQuery:
         """
         if self._lookup is not None:
             self._lookup.parameters = parameters
+        if isinstance(self._table, MaterializedTable):
+            self._table.parameters = parameters
         for evaluator in {
             id(evaluator): evaluator for evaluator in (self._plan.rows, self._plan.results, self._results)
         }.values():

@@ -7,8 +7,6 @@ DATE_DIFF('second', o.at, p.at) <= 5    o.at >= p.at - 6 seconds
 The conditions are still evaluated for each pair that the index returns, so a bound may be wider than its condition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from decimal import Decimal

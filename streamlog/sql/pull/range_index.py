@@ -8,17 +8,16 @@ The index may return too many rows, but never too few. A value that it cannot or
 numbers of an undeclared column, is paired with all rows.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from datetime import date, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from math import isfinite
 from operator import ge
 from types import NoneType
 from typing import Any, Final
 
+from streamlog.dates import date
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, SPANS, to_timestamp
 from streamlog.sql.pull.range_bounds import Bound
@@ -28,10 +27,10 @@ FEW_ROWS: Final = 8
 """A key with up to this many rows is not searched."""
 _ROUNDING: Final = 1e-14
 """The relative amount by which a bound on floats is widened."""
-_UNORDERED: Final = object()
+_UNORDERED = sentinel("_UNORDERED")
 """The position of a value that can match any other. None is that of a value that matches nothing."""
 _NUMBERS: Final = frozenset({int, float, Decimal, bool})
-Evaluate = Callable[[syntax.Expression, Block, int], Column]
+type Evaluate = Callable[[syntax.Expression, Block, int], Column]
 
 
 class RangeIndex:

@@ -4,8 +4,6 @@ A scan returns partitions in any order, so it adds the hidden column `ROW_ORDER`
 and each aggregate sorts the values that it keeps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any, Final
@@ -21,7 +19,7 @@ from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.for_sql.aggregates import Aggregate, Partials
 from streamlog.streams.for_sql.rows import Key
 
-Pairs = list[tuple[SqlValue, int]]
+type Pairs = list[tuple[SqlValue, int]]
 """Values, each with its `ROW_ORDER`."""
 _ORDER: Final = itemgetter(1)
 

@@ -7,11 +7,11 @@ The columns of an undeclared topic come from a sample. If a query is invalid, it
 those columns unknown. That shows whether more records could make it valid, and only then are they read.
 """
 
-from __future__ import annotations
-
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Collection, Container, Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
+from streamlog.sql.columns.computed_fields import Needs
 from streamlog.sql.columns.file_types import with_file_types
 from streamlog.sql.columns.in_values import InValues
 from streamlog.sql.columns.membership import InSet, Lookup
@@ -35,27 +36,28 @@ from streamlog.sql.columns.rare_fields import (
 )
 from streamlog.sql.columns.scan import ROW_ORDER, Scan
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.columns.window_tables import WindowTable
-from streamlog.sql.declared.results import with_declared_types
-from streamlog.sql.declared.traits import PLAIN, Traits
+from streamlog.sql.conversions import is_strict
+from streamlog.sql.execution import current_moment
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
+from streamlog.sql.functions.comparable_forms import TEXT_AS_UUID
+from streamlog.sql.functions.held_types import UUIDS
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
-from streamlog.sql.functions.zone_marks import is_marking, marking_zones
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
-from streamlog.sql.persistent.common.volatility import is_clock
-from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.dotted_fields import with_dotted_fields
-from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
-from streamlog.sql.pull.past_rows import check_unchanged
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
+from streamlog.sql.result_values import ResultValues
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.sql.columns.text_cells import with_text_cell
+lazy from streamlog.sql.columns.window_tables import WindowTable
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.common.volatility import is_clock
+lazy from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
+lazy from streamlog.sql.pull.joins import JoinedRows, JoinSource
+lazy from streamlog.sql.pull.past_rows import check_unchanged
+lazy from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 
 _OF_NOW: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE")
 """Functions that return the same value for every row of a result if they have no arguments."""
@@ -76,19 +78,6 @@ def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters
     statement = Statement(context, text, query, parameters)
     result = statement.answer(statement.validated())
     return statement.answer(statement.validated()) if statement.add_new_fields() else result
-
-
-def declared_answer(question: PullQuery, traits: Traits) -> ColumnarResult:
-    """Execute a statement's outermost query, and give its columns the types that they were declared with."""
-    if not traits:
-        return question.answer()
-    token = is_marking.set(traits.has_times)  # `marking_zones` would slow down a lookup by key.
-    try:
-        result = question.answer()
-    finally:
-        is_marking.reset(token)
-    result.columns = with_declared_types(result.names, result.columns, traits)
-    return result
 
 
 def depends(query: syntax.Query) -> bool:
@@ -168,7 +157,6 @@ class Statement:
         """The columns of the queries in whose expressions the current subquery is, innermost last."""
         self._shared: dict[tuple[str, int], SharedRows] = {}
         self._now: dict[str, Any] = {}
-        self._traits = PLAIN
         self._has_new_columns = False
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
@@ -178,24 +166,28 @@ class Statement:
         while True:
             try:
                 return with_file_types(self._query, self._topics, self._new_plan)
-            except SqlError:
+            except SqlError as error:
                 if not any(topic.may_lack_columns for topic in self._topics()) or not self._infer_more():
-                    raise
+                    raise with_text_cell(error, self._text, self._query, self._topics()) from None
 
     def answer(self, question: PullQuery) -> ColumnarResult:
         """Execute the plan that `validated` has returned."""
         try:
-            return declared_answer(question, self._traits)
+            result = question.answer()
+            return replace(result, columns=ResultValues(result.types, self._shows_zones).of(result.columns))
         except SqlError:  # As in SUM(value), the query may mean a field that the sample lacked.
             if not find_hidden_fields(self._query, self._topics()):
                 raise
         self._has_new_columns = True
         return self.answer(self.validated())
 
+    def _shows_zones(self) -> bool:
+        return is_strict() or any(topic.is_ksqldb and topic.shows_zones for topic in self._topics())
+
     def _new_plan(self) -> PullQuery:
         self._new_fields = []
         self._shared = {}
-        return self._planned_statement()
+        return self._planned(self._query)
 
     def _topics(self) -> list[TopicSource]:
         return [source for source, _ in self._sources.values() if isinstance(source, TopicSource)]
@@ -221,7 +213,7 @@ class Statement:
         self._is_dry_run = True
         self._shared = {}
         try:
-            self._planned_statement()
+            self._planned(self._query)
         except SqlError as remaining:
             return find_unknown_column(self._text, self._query, remaining, self._topics())
         finally:
@@ -229,13 +221,6 @@ class Statement:
         return any([topic.look_at_all() for topic in self._samples])  # noqa: C419 (each call is needed)
 
     # -- planning --------------------------------------------------------------------------------------------
-
-    def _planned_statement(self) -> PullQuery:
-        traits = self._context.planner.traits()
-        query = traits.rewritten(self._query, self._topic, self._parameters, is_pull=True)
-        self._traits = traits.result
-        with marking_zones(self._traits.has_times):  # Planning evaluates the subqueries in expressions.
-            return self._planned(query)
 
     def _planned(self, query: syntax.Query) -> PullQuery:
         query, sources = self._with_sources(query)
@@ -329,27 +314,37 @@ class Statement:
             table = table.narrowed(query.where, parameters)
         return PullQuery(text, query, _NoRows(table) if is_empty else table, parameters, time, order)
 
+    @cached_property
+    def _caught_up_sources(self) -> Collection[tuple[str, bool]]:
+        """The keys of all `_sources`. Their queries catch up before the first read fixes the statement's moment."""
+        references = (part for part in parts_of(self._query) if isinstance(part, syntax.TableReference))
+        keys = dict.fromkeys((one.name, one.is_topic) for one in references if one.name and one.query is None)
+        self._context.catch_up([name for name, is_topic in keys if not is_topic])
+        if len(keys) > 1 and (moment := current_moment.get()) is not None:
+            moment.topics += [
+                name if is_topic else self._context.planner.topic_of(name) for name, is_topic in keys
+            ]
+        return keys
+
     def _named(self, source: syntax.TableReference) -> tuple[TopicSource | MaterializedTable, bool]:
         """Resolve the name of a source once for the whole statement, and also return whether it is a table."""
         key = (source.name, source.is_topic)
         context = self._context
         if key not in self._sources:
             stored = None
+            is_alone = len(self._caught_up_sources) == 1
             if not source.is_topic:
-                context.catch_up([source.name])
                 # Only the topic shows whether rows have changed, which matters for AS OF.
-                stored = context.stores.table(source.name) if source.as_of is None else None
+                # A store may also be ahead of the moment at which other sources are read.
+                stored = context.stores.table(source.name) if source.as_of is None and is_alone else None
             self._sources[key] = (
                 context.planner.table(self._text, source, self._query) if stored is None else (stored, True)
             )
             if isinstance(topic := self._sources[key][0], TopicSource):
                 find_other_spellings(self._text, topic, self._query)
+                topic.needs = Needs(self._query, source)
                 topic.log_reader.has_star = topic.is_log and has_star(self._query)
         return self._sources[key]
-
-    def _topic(self, source: syntax.TableReference) -> TopicSource:
-        table, _ = self._named(source)
-        return table.topic if isinstance(table, MaterializedTable) else table
 
     def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
         """Return the rows of a source, and whether it is a table with one row per key."""
@@ -432,9 +427,15 @@ class Statement:
             operand = changed(node.operand, change)
             at = node.at
             width = node.width
+            is_uuid = (
+                cached.type if isinstance(cached, InValues) else cached.returns
+            ).holds in UUIDS or self._is_uuid(node.operand)
+            if is_uuid and not self._is_uuid(node.operand):
+                operand = syntax.Call(TEXT_AS_UUID, (operand,), at=at, width=width)
             if isinstance(cached, InValues):
+                cached = cached.with_standard_uuids() if is_uuid else cached
                 return InSet(operand, cached, node.is_not, at=at, width=width)
-            cached = replace(cached, operand=operand)
+            cached = replace(cached, operand=operand, find=partial(cached.find, are_uuids=is_uuid))
             return syntax.Unary("NOT", cached, at=at, width=width) if node.is_not else cached
 
         select = []
@@ -449,6 +450,12 @@ class Statement:
         fields = {name: changed(getattr(query, name), change) for name in ("where", *syntax.RESULT_CLAUSES)}
         joins = tuple(replace(join, on=changed(join.on, change)) for join in query.joins)
         return replace(query, select=tuple(select), joins=joins, **fields)
+
+    def _is_uuid(self, node: syntax.Expression) -> bool:
+        """Return whether an expression over the columns of the innermost query is a UUID."""
+        with suppress(SqlError):  # It may have an aggregate, and is checked later.
+            return self._outer[-1].type_of(node).holds in UUIDS
+        return False
 
     def _current_time(self, node: syntax.Node) -> syntax.Literal | None:
         if isinstance(node, syntax.Call) and not node.arguments:
@@ -482,7 +489,7 @@ class Statement:
             type = BOOLEAN if kind == "EXISTS" else result.type
             return Lookup(find, tuple(correlation.outer_keys), type, at=node.at, width=node.width)
         if kind == "IN":
-            return InValues(values)
+            return InValues(values, planned.types[0])
         if kind == "EXISTS":
             return syntax.Literal(any(True for _ in values), at=node.at, width=node.width)
         value = next(values, None)

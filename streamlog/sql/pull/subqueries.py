@@ -4,8 +4,6 @@ A subquery streams its rows and computes only the columns that the enclosing que
 set operations compare whole rows, and hold the distinct ones. The first operand names the columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cached_property, reduce

@@ -4,8 +4,6 @@ The last row that is still in the result sets a cutoff for the first sort key. R
 their other columns are evaluated. Rows with equal sort keys stay in input order, as in a full sort.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import compress
 from typing import Any

@@ -1,9 +1,6 @@
 """The statements ALTER STREAM and ALTER TABLE, which add columns to a declaration."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -11,13 +8,11 @@ from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at, words_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse
-from streamlog.sql.persistent.catalogue.declaration_checks import check_options
-from streamlog.sql.persistent.catalogue.declarations import declared
 from streamlog.sql.statements.definitions import done, find_declared
 from streamlog.sql.typedefs import Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.declaration_checks import check_options
+lazy from streamlog.sql.persistent.catalogue.declarations import declared
 
 
 def alter(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:

@@ -7,30 +7,26 @@ ASSERT VALUES per_page (page, n) VALUES ('/cart', 2)    checks the next record i
 ASSERT NULL VALUES per_page (page) KEY ('/cart')        checks that the next record is a tombstone
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
-from streamlog.sql.functions.operators import distinct
 from streamlog.sql.functions.types import cast
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
-from streamlog.sql.persistent.catalogue import declarations
-from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.sql.statements.definitions import done, find_declared
 from streamlog.sql.typedefs import Parameters, SqlValue
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.functions.operators import distinct
+lazy from streamlog.sql.persistent.catalogue import declarations
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
 
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-
-Position = tuple[int, int, int]
+type Position = tuple[int, int, int]
 """The timestamp, partition and offset of a record. Records are asserted in this order."""
 
 

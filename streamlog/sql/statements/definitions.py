@@ -1,61 +1,63 @@
 """The data definition statements CREATE and DROP."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from streamlog import pitfalls
-from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.declarations.descriptions import describe_output
-from streamlog.client.reading.latest import lacks_keys
 from streamlog.client.rows import Rows
 from streamlog.client.services.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.config.durations import format_duration
 from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
-from streamlog.sql.declared.traits import TIMES
 from streamlog.sql.execution import warn_by_name
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
-from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
-from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
-from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
+from streamlog.sql.persistent.catalogue.actual_types import result_types
+from streamlog.sql.persistent.catalogue.entries import (
+    FORMAT_OPTIONS,
+    CatalogueEntry,
+    create_text,
+    csv_keys_of,
+    declared_in,
+)
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.later_fields import LaterFields, later_fields_of, starred_source
-from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
-from streamlog.sql.persistent.catalogue.star_expansion import expanded
-from streamlog.sql.persistent.catalogue.stored_traits import result_traits
-from streamlog.sql.persistent.common.flows import GRACE_MS
-from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
-from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
-from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
-from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.persistent.upgrade.steps import upgraded
-from streamlog.sql.persistent.workers.error_policy import split_policy
-from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.leftovers import check_leftovers
-from streamlog.sql.statements.lookup_history import check_lookups
-from streamlog.sql.statements.schema_columns import (
+from streamlog.sql.typedefs import Parameters
+lazy from streamlog.client.declarations.default_retention import default_retention_ms
+lazy from streamlog.client.reading.latest import lacks_keys
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
+lazy from streamlog.sql.persistent.catalogue.key_zones import can_have_zoned_keys
+lazy from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of, split_skip_idle
+lazy from streamlog.sql.persistent.catalogue.star_expansion import expanded
+lazy from streamlog.sql.persistent.common.flows import GRACE_MS
+lazy from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target
+lazy from streamlog.sql.persistent.edits.replacement import Replacement, split_decision
+lazy from streamlog.sql.persistent.nested.query import NestedQuery
+lazy from streamlog.sql.persistent.simple.query import SimpleQuery
+lazy from streamlog.sql.persistent.upgrade.steps import upgraded, with_result_types
+lazy from streamlog.sql.persistent.workers.error_policy import split_policy
+lazy from streamlog.sql.semantics import GROUPED_BY_TEXT, NAIVE_KEYS, VERSION
+lazy from streamlog.sql.statements.lookup_history import check_lookups
+lazy from streamlog.sql.statements.schema_columns import (
     exact_columns,
     register_schemas,
     versions_of,
     with_schema_columns,
 )
-from streamlog.sql.typedefs import Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
 
 waiting_views: Final[ContextVar[list[str] | None]] = ContextVar("waiting_views", default=None)
 """If a later statement of the script creates a join, the list of the new views that are to start after it."""
@@ -77,6 +79,7 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         if before.query:
             message = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
             raise error_at(text, made.at, made.width, message)
+    is_ksqldb = _dialect(made, before)
     text, made, written = with_schema_columns(context, text, made, part.text)
     forms = CURRENT_FORMS
     if before is not None and before.create and declared_in(before.create).keys == declared(text, made).keys:
@@ -92,7 +95,11 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
     entry = CatalogueEntry(
-        written, semantics_version=VERSION, key_forms=forms, versions=versions_of(context, known)
+        written,
+        semantics_version=VERSION,
+        is_ksqldb=is_ksqldb,
+        key_forms=forms,
+        versions=versions_of(context, known),
     )
     if known.kind == "TABLE" and known.retention_ms is None and before is None:
         _check_rows_stay(context, text, made, entry)
@@ -107,6 +114,14 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         context.planner.topic(known.topic, known).captured_table()  # raises if it would mix several tables
     context.catalogue.put(made.name, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
+
+
+def _dialect(made: syntax.Create, before: CatalogueEntry | None) -> bool | None:
+    """Return `CatalogueEntry.is_ksqldb` for a declaration. ksqlDB requires both a format and `kafka_topic`."""
+    if before is not None and before.is_ksqldb is None and before.names_format:
+        return None  # A setup script that runs again must not change the dialect.
+    options = dict(made.options)
+    return "kafka_topic" in options and not FORMAT_OPTIONS.isdisjoint(options)
 
 
 def _check_rows_stay(context: Context, text: str, made: syntax.Create, entry: CatalogueEntry) -> None:
@@ -182,8 +197,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         target_class=known.target_class,
         later_fields=_later_fields(context, text, made, before, known),
     )
-    if before is not None:
-        entry.key_forms, entry.inferred_types = before.key_forms, before.inferred_types
+    _note_types(entry, before, persistent, known)
     context.set_policy(text, made, entry, policy)
     if before is None:
         entry.has_earlier_rows = check_leftovers(context, text, made, entry, decision)
@@ -193,6 +207,19 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     return _start(context, made, entry, persistent, replacement)
+
+
+def _note_types(
+    entry: CatalogueEntry, before: CatalogueEntry | None, persistent: Continuous, known: Declaration
+) -> None:
+    """Store how the columns and keys of a result are read. A replacement keeps what was found for its rows."""
+    columns = persistent.columns
+    entry.actual_types, entry.csv_keys = result_types(columns), csv_keys_of(known, columns)
+    if before is not None:
+        entry.key_forms, entry.inferred_types = before.key_forms, before.inferred_types
+        for name, type in before.actual_types.items():
+            if name.upper() in before.inferred_types and columns.get(name) == type:
+                entry.actual_types[name] = type
 
 
 def _result(
@@ -224,7 +251,9 @@ def _result(
         options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
     if target is not None:
         options = target.options(list(columns), keys) | options
-    elif (before is None or before.declared.key_in_value) and _needs_key_copies(persistent, keys, options):
+    elif (before is None or before.declared.key_in_value) and _needs_key_copies(
+        context, text, made.query, persistent, keys, options
+    ):
         options["key_in_value"] = True
     written = create_text(
         made.kind, made.name if before is None else before.name, columns, keys, topic, **options
@@ -255,11 +284,19 @@ def _later_fields(
     return later_fields_of(source) if has_objects else None
 
 
-def _needs_key_copies(persistent: Continuous, keys: list[str], options: dict[str, Any]) -> bool:
-    """Return whether the JSON values must repeat a declared time, because a key does not keep its zone."""
+def _needs_key_copies(
+    context: Context,
+    text: str,
+    query: syntax.Query,
+    persistent: Continuous,
+    keys: list[str],
+    options: dict[str, Any],
+) -> bool:
+    """Return whether the JSON values must repeat a time, because a key does not keep its zone."""
     is_free = options.keys().isdisjoint(("key_in_value", "wrap_single_value", "format", "value_format"))
-    traits = result_traits(persistent.found)
-    return is_free and not persistent.is_ksqldb and any(traits.field(key).kind in TIMES for key in keys)
+    sources = (context.planner.source(text, node) for node in sources_of(query))
+    types = {key: persistent.columns[key] for key in keys}
+    return is_free and not persistent.is_ksqldb and can_have_zoned_keys(query, types, sources)
 
 
 def _start(
@@ -278,7 +315,11 @@ def _start(
             sentences.append("The records that it has written stay as they are")
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
-        entry.earlier_rules = [] if replacement.rebuilds else replacement.earlier_rules
+        entry.earlier_rules = replacement.earlier_rules
+        if replacement.rebuilds:  # It has kept its declaration, and the forms of its keys and strings.
+            rules = [rule for rule in entry.earlier_rules if rule in (NAIVE_KEYS, GROUPED_BY_TEXT)]
+            entry = replace(entry, earlier_rules=rules)
+            entry = with_result_types(context, entry) if replacement.earlier_rules else entry
         entry.has_earlier_rows = replacement.keeps_earlier_rows
         if replacement.affects_readers and not (context.catalogue.find(entry.name) or entry).unfinished_query:
             # No rows were replaced, so the readers still run. They must restart before the new query writes.

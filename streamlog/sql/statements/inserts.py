@@ -1,12 +1,10 @@
 """INSERT statements, which write literal rows or start a query that fills an existing stream or table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import product
 from math import isnan
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -14,32 +12,21 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.client.rows import Rows
 from streamlog.client.services.internals import internal_producer
-from streamlog.client.services.record_sizes import any_size, check_fits, explaining_sizes
-from streamlog.client.transactions.queue import check_outside_transaction
 from streamlog.errors import SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
 from streamlog.sql.conversions import CHANGED, report_nulls
 from streamlog.sql.formats.column_decoders import from_number
-from streamlog.sql.functions.fitting import is_in_seconds, seconds_error
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
-from streamlog.sql.functions.zone_marks import marking_zones, with_zones
+from streamlog.sql.functions.zone_marks import with_zones
 from streamlog.sql.lexer import error_at, quoted
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.class_records import ClassRecords
-from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, declared_in
-from streamlog.sql.persistent.catalogue.options import split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import split_rules
-from streamlog.sql.persistent.catalogue.star_expansion import expanded
-from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target, implicit_target
-from streamlog.sql.persistent.edits.replacement import split_decision
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
-from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.persistent.workers.error_policy import split_policy
-from streamlog.sql.semantics import VERSION
 from streamlog.sql.statements.definitions import (
     done,
     find_written,
@@ -48,13 +35,22 @@ from streamlog.sql.statements.definitions import (
     warn_if_different,
 )
 from streamlog.sql.statements.leftovers import check_leftovers, earlier_inserts
-from streamlog.sql.statements.lookup_history import check_lookups
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Column, Parameters, SqlValue
 from streamlog.values.numbers import FLOAT_DIGITS
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.client.services.record_sizes import any_size, check_fits, explaining_sizes
+lazy from streamlog.client.transactions.queue import check_outside_transaction
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.functions.fitting import is_in_seconds, seconds_error
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.sql.persistent.catalogue.options import split_skip_idle
+lazy from streamlog.sql.persistent.catalogue.star_expansion import expanded
+lazy from streamlog.sql.persistent.declared_targets import DeclaredTarget, declared_target, implicit_target
+lazy from streamlog.sql.persistent.edits.replacement import split_decision
+lazy from streamlog.sql.persistent.simple.query import SimpleQuery
+lazy from streamlog.sql.persistent.workers.error_policy import split_policy
+lazy from streamlog.sql.semantics import VERSION
+lazy from streamlog.sql.statements.lookup_history import check_lookups
 
 _EDIT_REMEDY: Final = "To apply the edit, TERMINATE the query and repeat it, which reads all its input again"
 
@@ -109,8 +105,7 @@ def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: 
     encode, keys = target.encoder(), target.keys.names
     records = []
     for parameters, row in product(batch, made.rows):
-        with marking_zones():
-            values, timestamp = _row(text, target, names, row, parameters, is_ksqldb)
+        values, timestamp = _row(text, target, names, row, parameters, is_ksqldb)
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")

@@ -1,21 +1,17 @@
 """Keep a new persistent query from taking over the consumer group or the rows that another program has left."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.edits.stream_history import describe_gap
-from streamlog.streams.for_sql.deployment import ACCEPT, count_records, latest_rows
-
-if TYPE_CHECKING:
-    from streamlog.sql import syntax
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.sql.persistent.edits.replacement import Decision
+lazy from streamlog.sql import syntax
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.sql.persistent.edits.replacement import Decision
+lazy from streamlog.sql.persistent.edits.stream_history import describe_gap
+lazy from streamlog.streams.for_sql.deployment import ACCEPT, count_records, latest_rows
 
 earlier_inserts: Final[ContextVar[Sequence[syntax.InsertQuery]]] = ContextVar("earlier_inserts", default=())
 """The INSERT ... SELECT statements that precede the current statement in its script."""

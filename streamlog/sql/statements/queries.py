@@ -1,11 +1,8 @@
 """Statements that manage persistent queries: EXPLAIN, PAUSE, RESUME, TERMINATE, ACCEPT and REBUILD."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import count
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -15,29 +12,27 @@ from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
-from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
 from streamlog.sql.persistent.catalogue.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.catalogue.rules import split_rules
-from streamlog.sql.persistent.edits.rebuilding import (
+from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.workers.catch_up import describe_interruption
+from streamlog.sql.statements.definitions import done
+from streamlog.sql.typedefs import Parameters
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.options import SKIP_IDLE, split_skip_idle
+lazy from streamlog.sql.persistent.edits.rebuilding import (
     ALLOW_LOSS,
     INCLUDE_LATE,
     StoredState,
     describe_loss,
     restoring_on_error,
 )
-from streamlog.sql.persistent.edits.replacement import ON_CHANGE, split_decision
-from streamlog.sql.persistent.edits.stream_history import recreation_advice
-from streamlog.sql.persistent.planner import spelled
-from streamlog.sql.persistent.upgrade.earlier_rules import explained
-from streamlog.sql.persistent.upgrade.steps import upgraded
-from streamlog.sql.persistent.workers.catch_up import describe_interruption
-from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
-from streamlog.sql.statements.definitions import done
-from streamlog.sql.typedefs import Parameters
-from streamlog.streams.for_sql.deployment import ACCEPT, Kind, Plan
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.edits.replacement import ON_CHANGE, split_decision
+lazy from streamlog.sql.persistent.edits.stream_history import recreation_advice
+lazy from streamlog.sql.persistent.upgrade.earlier_rules import explained
+lazy from streamlog.sql.persistent.upgrade.steps import upgraded, without_earlier_rules
+lazy from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
+lazy from streamlog.streams.for_sql.deployment import ACCEPT, Kind, Plan
 
 _DONE = {
     "PAUSE": "paused",
@@ -121,7 +116,7 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
     entry = before = upgraded(context, entry)
     # The stores of the join get other signatures, so a crash cannot mix the two.
     if statement.what == "REBUILD":
-        entry = replace(entry, key_forms=replace(entry.key_forms, has_raw_uuids=False), earlier_rules=[])
+        entry = without_earlier_rules(context, entry)
     state = StoredState(context, entry)
     problem = None
     if statement.what == "ACCEPT":

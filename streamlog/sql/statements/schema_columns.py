@@ -3,10 +3,7 @@
 The columns are written into the stored statement, so a stream keeps them when its subject gets a new version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -20,10 +17,11 @@ from streamlog.sql.persistent.catalogue.entries import type_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, options_of
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.typedefs import OptionValues
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.context import Context
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.schemas.registry import registry_of
+lazy from streamlog.schemas.tables import TopicSchema, latest_version
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.formats.shape_types import columns_of, type_of_shape
 
 
 def _format(options: OptionValues, part: str) -> str | None:
@@ -74,9 +72,6 @@ def versions_of(context: Context, known: Declaration) -> dict[str, int]:
     parts = [part for part, format in formats.items() if format in SCHEMA_TYPES]
     if not parts:
         return {}
-    from streamlog.schemas.registry import registry_of
-    from streamlog.schemas.tables import latest_version
-
     return {part: latest_version(registry_of(context.cluster), f"{known.topic}-{part}") for part in parts}
 
 
@@ -95,10 +90,6 @@ def _inferred_columns(context: Context, name: str, topic: str, taken: Collection
 def _columns(
     context: Context, text: str, node: syntax.Node, topic: str, part: str, format: str
 ) -> dict[str, SqlType] | None:
-    from streamlog.schemas.registry import registry_of
-    from streamlog.schemas.tables import TopicSchema
-    from streamlog.sql.formats.shape_types import columns_of, type_of_shape
-
     sample = (
         context.planner.topic(topic).registered
         if part == "value" and topic in context.cluster.topics

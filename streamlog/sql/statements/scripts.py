@@ -3,12 +3,10 @@
 Both are replaced in the text before a statement runs, so the catalogue never refers to them.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
@@ -21,11 +19,9 @@ from streamlog.sql.statements.definitions import done, waiting_views
 from streamlog.sql.statements.leftovers import earlier_inserts
 from streamlog.sql.statements.type_aliases import definition_of
 from streamlog.sql.typedefs import Parameters
+lazy from streamlog.sql.context import Context
 
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-
-Execute = Callable[[str, ScriptStatement, Parameters], Rows]
+type Execute = Callable[[str, ScriptStatement, Parameters], Rows]
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 _PROPERTIES: Final = {
     "auto.offset.reset": ("earliest",),

@@ -1,11 +1,8 @@
 """The read-only statements SHOW, DESCRIBE and PRINT."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from streamlog.client.listings import describe_listed
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.conversions import makes_nulls
@@ -16,14 +13,13 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.common.explode import NAMES as TABLE_FUNCTIONS
 from streamlog.sql.persistent.planner import query_of, sources_of, spelled
-from streamlog.sql.persistent.workers.error_policy import dead_letters_of
 from streamlog.sql.pull.pull_query import answer
 from streamlog.sql.statements.type_aliases import show_types
 from streamlog.sql.typedefs import Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.client.listings import describe_listed
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.sql.persistent.workers.error_policy import dead_letters_of
 
 _OF_QUERIES: Final = ("sink", "clients", "lag", "skipped", "nulls", "dead_letters", "error")
 _OF_SOURCES: Final = ("key_format", "partitions", "read_queries", "write_queries", "statement")

@@ -1,9 +1,5 @@
 """The statements CREATE TYPE, DROP TYPE and SHOW TYPES. Aliases are stored in the catalogue."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import NAMES, SYNONYMS, type_of
@@ -12,9 +8,7 @@ from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
+lazy from streamlog.sql.context import Context
 
 
 def _key(name: str) -> str:

@@ -1,9 +1,5 @@
 """`Streams.accept`: record the user's decision to continue despite a finding."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from streamlog.errors import ConfigError
@@ -13,10 +9,8 @@ from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
 from streamlog.streams.deployment.lifecycle import Deployment, commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, Manifest, write_recorded
 from streamlog.streams.deployment.upgrade import upgrade
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
 
 
 def accept(program: ProgramBuilder, deployment: Deployment, name: str, was: str | None) -> None:

@@ -4,10 +4,7 @@ That is so after a rebuild with `include_late`, and after its grace period was s
 the same records, which `running/time_lags.py` arranges.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -16,12 +13,10 @@ from streamlog.streams.deployment.changes import grace_period_ms
 from streamlog.streams.deployment.manifest import BACKFILLS, Backfill, Offsets, write_recorded
 from streamlog.streams.rows.lateness import ENDLESS_MS
 from streamlog.streams.tasks.store_signatures import stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import TopicPartition
-    from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.streams.deployment.changes import StoreChange
+lazy from streamlog.streams.deployment.parts import Parts
 
 
 class Backfills:

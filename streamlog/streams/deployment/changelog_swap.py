@@ -4,10 +4,6 @@ The `Swap` is recorded first. While it exists the application refuses to run, an
 The stores' signatures are marked as unfinished meanwhile, so that they cannot be read either.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.services.derived_topics import DerivedTopics
 from streamlog.client.services.internals import backend_of, internal_producer
 from streamlog.client.services.record_sizes import any_size
@@ -18,9 +14,7 @@ from streamlog.streams.deployment.rewriting import skip_to
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import UNFINISHED
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def swap_changelogs(cluster: Cluster, application: str, swap: Swap) -> None:

@@ -7,12 +7,10 @@ another name for the store, aggregates that are added, removed, renamed or reord
 longer retention. `upgrade.py` applies them.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.topology import THEN
@@ -20,10 +18,8 @@ from streamlog.streams.rows.windows import TimeWindows, tumbling
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.store_signatures import DECODER
-
-if TYPE_CHECKING:
-    from streamlog.streams.deployment.manifest import StorePart
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.deployment.manifest import StorePart
+lazy from streamlog.streams.deployment.parts import Parts
 
 _AGGREGATION: Final = re.compile(r"aggregate\('[^']*', (.*?)\)(?: in (\w+\([^()]*\)))?, as .*", re.DOTALL)
 _AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| \+ stream\(|$)", re.DOTALL)

@@ -6,8 +6,6 @@ of the same file that are called by a global name, but not the values of other g
 differ in every run. A function whose source is not available has an empty digest, which is never compared.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 from collections.abc import Iterator

@@ -1,9 +1,7 @@
 """Compare a program with what earlier versions have stored. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,9 +13,7 @@ from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, REBUILD, F
 from streamlog.streams.deployment.manifest import InputPart, Manifest, Offsets, Recorded, StorePart
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import UNFINISHED, difference
-
-if TYPE_CHECKING:
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.deployment.parts import Parts
 
 
 class TopicFacts(NamedTuple):
@@ -89,7 +85,7 @@ def known_manifest(parts: Parts, facts: Facts) -> Manifest:
         }
         inputs[topic] = replace(now, first_offsets=unread)
     moves = {topic: text for topic, text in parts.moves.items() if topic in facts.topics}
-    return Manifest(inputs, moves=moves, without_none=[])
+    return Manifest(inputs, moves=moves, without_none=[], final_grace_ms=facts.recorded.final_grace_ms)
 
 
 def next_manifest(parts: Parts, facts: Facts) -> Manifest:
@@ -130,7 +126,8 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
         earlier_stores = tuple(name for name in known.outputs[sink].writers if name in others)
         outputs[sink] = replace(outputs[sink], earlier_stores=earlier_stores)
     manifest = Manifest(inputs, stores, parts.moves, renames, changelogs, outputs, partials, known.upgraded)
-    return replace(manifest, without_none=list(filter(facts.has_changelog, known.without_none or ())))
+    without_none = list(filter(facts.has_changelog, known.without_none or ()))
+    return replace(manifest, without_none=without_none, final_grace_ms=known.final_grace_ms)
 
 
 def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:
@@ -198,6 +195,12 @@ def is_same_version(parts: Parts, manifest: Manifest) -> bool:
 
 def compare(parts: Parts, facts: Facts) -> list[Finding]:
     """Return all differences that matter, whether they are safe or not."""
+    if facts.recorded.is_mirrored_in_part:
+        problem = (
+            "it was running while a mirror copied it, or that mirror has not finished, so its state and output may not "
+            "match its offsets. To resume it here, stop it on the source and mirror again"
+        )
+        return [Finding(Kind.MIRRORED, facts.application, problem, (FULL_RESET,))]
     if (swap := facts.recorded.swap) is not None:
         name = min(swap.sources)
         return [Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD,), is_safe=swap.is_automatic)]
@@ -412,8 +415,10 @@ def _resumed_store(
         offers_accept = change.offers_accept and not (is_stale and parts.tables[name])
         yield Finding(Kind.CHANGED, name, problem, (REBUILD, ACCEPT) if offers_accept else (REBUILD,))
     elif count := facts.undeleted.get(name):
+        is_trimmed = any(facts.topics[parts.mirrored[name]].first_offsets)  # retention removes rows too
+        rows = f"{'up to ' * is_trimmed}{plural(count, 'row')}"
         problem = (
-            f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read: "
+            f"table {name!r} has {rows} whose deletion compaction removed before it was read: "
             + end_of_hold(parts.hooks.kind)
         )
         yield Finding(Kind.UNDELETED, name, problem, (REBUILD,))

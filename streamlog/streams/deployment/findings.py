@@ -1,7 +1,5 @@
 """`Plan`, the result of `Streams.plan`, and the advice that goes with its findings."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from shlex import quote
 from typing import Final
@@ -37,6 +35,7 @@ class Kind(StrEnum):
     RECREATED = "topic recreated"
     PARTITIONS = "partitions added"
     POSITION = "offsets lost"
+    MIRRORED = "mirrored while running"
     RUNNING = "another version running"
     OWNER = "topic of another application"
 

@@ -4,12 +4,11 @@ The times of deleted records are not known. They are estimated from the first re
 on the assumption that the input was no more out of order there than it is afterwards.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import groupby
 from operator import sub
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from collections.abc import Iterable, Iterator, Mapping
 
 from streamlog import pitfalls
 from streamlog.client.services.internals import backend_of, internal_producer, runtime_of
@@ -25,13 +24,9 @@ from streamlog.streams.rows.topology import SourceNode, changelog_topic, reached
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.sessions import session
 from streamlog.streams.tasks.progress import decode_progress
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
-
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.manifest import Manifest, StorePart
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.manifest import Manifest, StorePart
+lazy from streamlog.streams.deployment.parts import Parts
 
 SAMPLED_RECORDS: Final = 10_000
 _WINDOW_START: Final = re.compile(rb"@(\d+)(?:-\d+)?\Z")

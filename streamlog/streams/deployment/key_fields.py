@@ -3,10 +3,6 @@
 A function computes the keys, so only a run can notice this. It marks the store, which makes later starts refuse too.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from streamlog.errors import TopologyChangedError
@@ -14,9 +10,7 @@ from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
 from streamlog.streams.deployment.manifest import KEY_FIELD, MANIFEST, read_recorded, write_recorded
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.streams.program import Program
+lazy from streamlog.streams.program import Program
 
 
 def check_key_field(program: Program, store: str, field: str) -> None:

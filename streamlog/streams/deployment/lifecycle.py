@@ -1,9 +1,8 @@
 """The checks and records of one run: before it starts, after each rebalance, at its first commit and at its end."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -50,13 +49,9 @@ from streamlog.streams.deployment.survey import survey
 from streamlog.streams.deployment.table_outputs import TableOutputs, holds_rows
 from streamlog.streams.deployment.upgrade import upgrade, upgrade_forms
 from streamlog.streams.rows.topology import changelog_topic, topics_of, upstream_of
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.topology import Node, Subtopology
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.topology import Node, Subtopology
 
 _PENDING: Final = (*COMPUTED, Kind.OUTDATED, Kind.UNFINISHED)
 
@@ -324,7 +319,7 @@ class Deployment:
         """
         if not self.has_same_inputs():  # first, because other processes may already have adapted to that
             return False
-        _, manifest, position, swap = read_recorded(self._cluster, self._name)
+        _, manifest, position, swap, _ = read_recorded(self._cluster, self._name)
         if swap is not None or (manifest is not None and not is_same_version(self.parts, manifest)):
             problem = "another version with different stores or repartition topics has been started or reset"
             raise refusal(self._program, [Finding(Kind.RUNNING, self._name, problem)])

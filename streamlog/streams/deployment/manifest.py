@@ -17,17 +17,13 @@
 The values are JSON. Add fields only with a default.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 MANIFEST: Final = "manifest:"
 POSITION: Final = "position:"
@@ -40,10 +36,12 @@ SCANNED: Final = "scanned:"
 KEY_FIELD: Final = "field:"
 OUTPUTS: Final = "outputs:"
 OUTDATED: Final = "outdated:"
+MIRRORING: Final = "mirroring:"
+FINAL_GRACE_MS: Final = 5_000
+"""The default grace period of a new application's final results, for writers that are slightly out of order."""
 
-Offsets = dict[str, dict[int, int]]
+type Offsets = dict[str, dict[int, int]]
 """Offsets by topic and partition."""
-T = TypeVar("T")
 
 
 class FilledOutput(msgspec.Struct, frozen=True):
@@ -143,6 +141,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """Until the next start, the stores that may lack earlier records, and the inputs whose loss a reset ignores."""
     without_none: list[str] | None = None
     """The stores that date from 0.4.0 and may lack a group for None (see `none_groups.py`). None stands for all."""
+    final_grace_ms: int = 0
+    """The default grace period of final results. It was 0 up to 0.5.0."""
 
     @property
     def active(self) -> dict[str, StorePart]:
@@ -157,6 +157,8 @@ class Position(msgspec.Struct, frozen=True):
     is_final: bool = False
     """Whether nothing has been processed since. Otherwise the offsets are only a lower bound."""
     saved_ms: int = 0
+    is_mirrored: bool = False
+    """Whether a mirror has copied the application since."""
 
 
 class Swap(msgspec.Struct, frozen=True):
@@ -190,13 +192,22 @@ class Recorded(NamedTuple):
     manifest: Manifest | None
     position: Position
     swap: Swap | None
+    is_mirrored_in_part: bool
+    """Whether a mirror has copied its state, its output and its offsets at different moments."""
+
+    @property
+    def final_grace_ms(self) -> int:
+        """The default grace period of final results. The first releases recorded only signatures."""
+        if self.manifest is not None:
+            return self.manifest.final_grace_ms
+        return 0 if self.signatures else FINAL_GRACE_MS
 
 
 def read_recorded(cluster: Cluster, application: str) -> Recorded:
     """Read an application's stores topic, which need not exist."""
     entries = stored_entries(cluster, application)
 
-    def decoded(key: str, kind: type[T]) -> T | None:
+    def decoded[T](key: str, kind: type[T]) -> T | None:
         return msgspec.json.decode(entries[key], type=kind) if key in entries else None
 
     return Recorded(
@@ -204,6 +215,7 @@ def read_recorded(cluster: Cluster, application: str) -> Recorded:
         decoded(MANIFEST, Manifest),
         decoded(POSITION, Position) or Position(),
         decoded(SWAP, Swap),
+        MIRRORING in entries,
     )
 
 

@@ -4,8 +4,6 @@ A topic without a copy keeps its ID, so one that was recreated is still detected
 offset in `manifest` or `progress` must be added here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
@@ -83,7 +81,7 @@ def translated_entry(key: bytes, value: bytes, copies: Translation) -> tuple[byt
             )
             for topic, topic_id, number, offset, metadata in position.offsets
         ]
-        return key, msgspec.json.encode(replace(position, offsets=offsets))
+        return key, msgspec.json.encode(replace(position, offsets=offsets, is_mirrored=True))
     if name == BACKFILLS:
         backfills = msgspec.json.decode(value, type=list[Backfill])
         return key, msgspec.json.encode([_backfill(backfill, copies) for backfill in backfills])
@@ -94,6 +92,11 @@ def translated_entry(key: bytes, value: bytes, copies: Translation) -> tuple[byt
     if name.startswith(GROWN):
         return (GROWN + copies.topic_id(name.removeprefix(GROWN))).encode(), value
     return None
+
+
+def has_progress(metadata: str) -> bool:
+    """Return whether the metadata of a commit begins exactly as an application writes it."""
+    return metadata.startswith(decode_progress(metadata, uses_record_time=False).encode())
 
 
 def translated_metadata(metadata: str, topic_id: str, partition: int, copies: Translation) -> str:

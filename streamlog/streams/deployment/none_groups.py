@@ -5,18 +5,12 @@ is in `Manifest.without_none`, from which a rebuild removes it. The first start 
 rows, and only removes the name if it has not.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import OLDS, Node, RepartitionNode, changelog_topic
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
 
 
 def table_groupings(program: ProgramBuilder) -> dict[str, Node]:

@@ -12,11 +12,9 @@ converts them in memory. The old records stay in the changelog until they are co
 other forms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -32,14 +30,12 @@ from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.join_buffer import BufferedBlock, BufferedRecord, unpack_block
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK, changelog_key
 from streamlog.streams.tasks.store import MEMBER_MARK, Store, split_key, windowed_keys
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.deployment.rewriting import Entries
-    from streamlog.streams.rows.typedefs import AggregateState
-    from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.deployment.rewriting import Entries
+lazy from streamlog.streams.rows.typedefs import AggregateState
+lazy from streamlog.streams.steps.aggregates import Aggregates
 
 _TO_BITS: Final = bytes.maketrans(b" \t", b"01")
 _FIRST_BLOCK: Final = 1 << 40

@@ -3,12 +3,10 @@
 Each run reads the keys of such an output, so that `tasks/stale_rows.py` deletes only rows that exist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors import AuthorizationError
 from streamlog.streams.deployment.manifest import OUTDATED, read_recorded, write_recorded
@@ -17,10 +15,8 @@ from streamlog.streams.rows.topology import HAVING, Node, reached, stores_topic,
 from streamlog.streams.tasks.stale_rows import StaleRowDeletion
 from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.values.keys import text_of
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
 
 _OMITTING: Final = ("filter", "map", "join", "left_join", "outer_join", HAVING)
 """The kinds of table steps that omit the changes of rows without a result."""

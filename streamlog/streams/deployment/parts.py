@@ -1,11 +1,9 @@
 """The parts of a planned program that outlive a run: its inputs, stores and repartition topics."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.streams.deployment.code_digests import checksum, digest_of
 from streamlog.streams.deployment.manifest import OutputPart, StorePart
@@ -20,10 +18,8 @@ from streamlog.streams.rows.topology import (
     upstream_of,
 )
 from streamlog.streams.tasks.store_signatures import meanings_of
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.hooks import Hooks
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.hooks import Hooks
 
 
 class Parts(NamedTuple):
@@ -65,7 +61,7 @@ class Parts(NamedTuple):
     retracting: frozenset[str]
     partial_moves: dict[str, str]
     window_sizes: dict[str, int]
-    hooks: Hooks
+    hooks: "Hooks"
 
     @property
     def has_state(self) -> bool:

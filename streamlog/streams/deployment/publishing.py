@@ -4,10 +4,8 @@ The rebuild runs the steps up to those outputs too, and keeps the latest result 
 differs from the topic is then written, so readers see no history, and publishing twice writes nothing more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.errors import AuthorizationError, TopologyChangedError
 from streamlog.record import Record
@@ -30,12 +28,10 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.values.keys import text_of
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.manifest import Manifest
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.manifest import Manifest
+lazy from streamlog.streams.tasks.task import Task
 
 
 class Publication:

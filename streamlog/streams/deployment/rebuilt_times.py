@@ -4,10 +4,6 @@ They move back if the rebuild has left out a record from a wrong clock: they are
 would outlast the state that the record has spoiled. They move ahead to keep windows closed under a longer grace.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from msgspec.structs import replace
 
 from streamlog.client.services.internals import backend_of, runtime_of
@@ -24,12 +20,10 @@ from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.progress import decode_progress
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import clock_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.deployment.incomplete_windows import Cutoff
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.changes import StoreChange
+lazy from streamlog.streams.deployment.incomplete_windows import Cutoff
+lazy from streamlog.streams.deployment.parts import Parts
 
 
 def last_valid_ms(program: ProgramBuilder, store: str | None = None) -> int:

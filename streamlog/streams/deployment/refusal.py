@@ -1,16 +1,11 @@
 """Build the error that keeps a program from starting when its plan has unsafe findings."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable
 
 from streamlog.errors import TopologyChangedError
 from streamlog.streams.deployment.findings import COMPUTED, Finding, Kind, Plan
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.streams.program import Program
+lazy from streamlog.streams.program import Program
 
 _OF_STORES: Final = (
     *(*COMPUTED, Kind.CHANGED, Kind.RENAMED, Kind.STALE),

@@ -1,11 +1,9 @@
 """Find out which stores a rebuild includes, and whether their input and steps can give the same results again."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.declarations.expired_rows import row_retention_ms
@@ -28,11 +26,9 @@ from streamlog.streams.rows.topology import (
     topics_of,
     upstream_of,
 )
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.parts import Parts
 
 
 class Obstacle(NamedTuple):
@@ -111,7 +107,7 @@ def missing_input(
         if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
             yield Obstacle(f"it has results from records that {topic!r} no longer has", topic)
         elif deleted and (needs_history or is_remote(cluster) or row_retention_ms(cluster, topic) is None):
-            # A directory's cleaner retracts the expired rows of a declared table, so no result needs them.
+            # A directory's cleaner retracts the expired rows of a described table, so no result needs them.
             yield Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
         elif needs_history and not known.may_be_compacted and _has_holes(cluster, topic):
             yield Obstacle(

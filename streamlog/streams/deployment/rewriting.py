@@ -4,12 +4,10 @@ Processes that start together use the same transactional ID. Only one of them th
 that nothing is left to do.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.internals import internal_producer, runtime_of
 from streamlog.client.services.record_sizes import any_size, size_limit
@@ -20,20 +18,18 @@ from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.restoration import await_end
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
-    from streamlog.streams.rows.formats import Bytes
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.streams.rows.formats import Bytes
 
 TIMEOUT_MS: Final = 900_000
 """The longest transaction that brokers allow by default."""
 RETRY_MS: Final = 200
 
-Entries = dict[bytes, tuple[bytes | None, int]]
+type Entries = dict[bytes, tuple[bytes | None, int]]
 """The latest value and timestamp of each key in a partition of a compacted topic. None deletes a key."""
-Commits = dict[TopicPartition, OffsetAndMetadata]
-IsWanted = Callable[[bytes, bytes], bool]
+type Commits = dict[TopicPartition, OffsetAndMetadata]
+type IsWanted = Callable[[bytes, bytes], bool]
 
 
 @contextmanager

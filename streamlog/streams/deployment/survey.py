@@ -1,26 +1,20 @@
 """Read from a cluster the facts that `comparison` needs. Nothing is changed."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING
+lazy from collections.abc import Collection, Iterator, Mapping
 
-from streamlog.client.reading.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.reading.missed_tombstones import Missed, missed_by, suspected
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import AuthorizationError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.changes import is_same_move
 from streamlog.streams.deployment.comparison import Facts, TopicFacts
-from streamlog.streams.deployment.manifest import read_recorded
+from streamlog.streams.deployment.manifest import Position, read_recorded
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
 from streamlog.streams.tasks.large_values import entry_key
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
-    from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.deployment.parts import Parts
 
 
 def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
@@ -73,18 +67,34 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         other_owners(cluster, application, own & existing),
         restorable,
         {
-            name: _count_undeleted(
-                cluster,
-                topic,
-                changelog,
-                existing.intersection(moves),
-                committed,
-                0 if name in retired else recorded.position.saved_ms,
-            )
+            name: _count_undeleted(cluster, topic, changelog, existing.intersection(moves), committed)
             for name, topic in parts.mirrored.items()
-            if not members and (changelog := changelog_topic(application, name)) in existing
+            if not members
+            and topic in topics
+            and (changelog := changelog_topic(application, name)) in existing
+            and _may_lack_tombstones(
+                cluster, application, topic, committed, recorded.position, name in retired
+            )
         },
     )
+
+
+def _may_lack_tombstones(
+    cluster: Cluster,
+    application: str,
+    topic: str,
+    committed: Mapping[TopicPartition, int],
+    position: Position,
+    is_retired: bool,
+) -> bool:
+    """Return whether a store's rows must be compared with its table."""
+
+    def has_run_since(time_ms: int) -> bool:
+        return not is_retired and position.saved_ms > time_ms
+
+    if position.is_mirrored and suspected(cluster, topic, committed, has_run_since) is not Missed.NOTHING:
+        return True  # the tombstones may have been removed in the mirror's source
+    return missed_by(cluster, application, topic, committed, has_run_since) is not Missed.NOTHING
 
 
 def _count_undeleted(
@@ -93,11 +103,8 @@ def _count_undeleted(
     changelog: str,
     moves: Collection[str],
     committed: Mapping[TopicPartition, int],
-    saved_ms: int,
 ) -> int:
-    """Return the number of a table's rows that its topic has no trace of, after a pause that outlasted tombstones."""
-    if not may_have_missed_tombstones(cluster, topic, committed, lambda time_ms: saved_ms > time_ms):
-        return 0
+    """Return the number of a table's rows that its topic has no trace of."""
     rows: set[bytes | None] = set()
     for columns in read_committed(cluster, changelog, {}, ("key", "value")):
         for key, value in zip(columns.keys or (), columns.values or (), strict=True):
@@ -129,7 +136,7 @@ def other_owners(cluster: Cluster, application: str, topics: Collection[str]) ->
     prefixes = {topic[:index] for topic in topics for index, letter in enumerate(topic) if letter == "-"}
     for other in sorted(name for name in prefixes - {application} if stores_topic(name) in existing):
         with suppress(AuthorizationError):
-            signatures, manifest, _, _ = read_recorded(cluster, other)
+            signatures, manifest, *_ = read_recorded(cluster, other)
             used = {
                 *(changelog_topic(other, name) for name in signatures),
                 *(manifest.moves if manifest else ()),

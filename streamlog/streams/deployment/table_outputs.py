@@ -5,12 +5,10 @@ aggregates and of the steps after them. If either differs at a start, the steps 
 and the rows that differ from the topic are written. The entry changes last, so an interrupted correction is repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import product
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -32,12 +30,10 @@ from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.key_window_store import ENTRY_MARK, KeyWindowStore
 from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, times_of, windowed_keys
 from streamlog.streams.tasks.store_signatures import meanings_of, note_meanings, stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.records import OutputRecords
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.streams.tasks.task import Task
 
 CHUNK_ROWS: Final = 1_000
 

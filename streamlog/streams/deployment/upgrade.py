@@ -11,10 +11,8 @@ All of this is one transaction with the new manifest. A second one converts the 
 in other forms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -45,16 +43,14 @@ from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 from streamlog.streams.tasks.progress import SavedTime, decode_progress
 from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, split_key, windowed_key
 from streamlog.streams.tasks.watermarks import clock_key
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.producing.producer import Producer
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.rows.typedefs import AggregateState
-    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.producing.producer import Producer
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.deployment.changes import StoreChange
+lazy from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.rows.typedefs import AggregateState
+lazy from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 
 TIME_KEY: Final = windowed_key(b"", 0)
 """The key of a tombstone that only carries a stream time."""
@@ -109,7 +105,7 @@ def upgrade(
 def _is_upgraded(
     cluster: Cluster, application: str, parts: Parts, changes: Mapping[str, StoreChange]
 ) -> bool:
-    signatures, manifest, _, _ = read_recorded(cluster, application)
+    signatures, manifest, *_ = read_recorded(cluster, application)
     return manifest is not None and all(
         name in manifest.active
         and (signatures.get(name), *manifest.stores[name].definition[1:]) == parts.stores[name].definition

@@ -4,13 +4,11 @@ During a rebuild, a header tells the sinks which window a record comes from. Amo
 has, those of a window are recognized by their timestamps.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from itertools import count
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,11 +16,9 @@ from streamlog.record import Record
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import Node, Operate
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.deployment.incomplete_windows import Cutoff
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.incomplete_windows import Cutoff
+lazy from streamlog.streams.tasks.task import Task
 
 HEADER: Final = "__streamlog.window"
 

@@ -1,9 +1,7 @@
 """The aggregates that SQL uses or extends, and the session windows that merge their states."""
 
-from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import (
     Aggregate,
-    Aggregates,
     Partials,
     average,
     collect,
@@ -24,6 +22,8 @@ from streamlog.streams.steps.aggregates.functions import (
     exact_subtract,
     exact_sum,
 )
-from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
-from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 from streamlog.streams.steps.sessions import session
+lazy from streamlog.streams.rows.typedefs import AggregateState, Partial
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
+lazy from streamlog.streams.steps.aggregates.sorted_values import SortedValues

@@ -2,6 +2,7 @@
 
 from streamlog.streams.steps.aggregation import add_aggregation
 from streamlog.streams.steps.distinct import add_distinct
+from streamlog.streams.steps.empty_total import TOTAL
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.steps.group_rows import GroupInput
 from streamlog.streams.steps.joins.candidates import NewSearch

@@ -5,8 +5,6 @@
 `client.suggestions` does the same for producers, consumers and clusters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Describe the arguments of a step for `Node.arguments`, in the same way in every process."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from streamlog.streams.rows.expressions import ColumnFunction

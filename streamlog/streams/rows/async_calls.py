@@ -11,25 +11,23 @@ Invariants:
     record, because `on_error="skip"` would then lose records during shutdown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from functools import lru_cache, partial
 from opcode import opname
 from types import AsyncGeneratorType, BuiltinFunctionType, CodeType, MethodDescriptorType
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+lazy import asyncio
+lazy from asyncio import CancelledError
+lazy from concurrent.futures import Executor
+lazy from inspect import isasyncgenfunction, iscoroutinefunction, unwrap
+lazy from queue import Empty, SimpleQueue
 
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import ThreadTask, new_lock, thread_pool
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.typedefs import Value
-
-if TYPE_CHECKING:
-    import asyncio
-    from concurrent.futures import Executor
-    from queue import SimpleQueue
 
 type Outcome = tuple[Value, BaseException | None]
 """The result of a call and the exception that it raised. One of them is None."""
@@ -43,8 +41,6 @@ _caller_loop: Final[ContextVar[asyncio.AbstractEventLoop | None]] = ContextVar("
 
 def is_async(function: object) -> bool:
     """Return whether a function, partial or callable object is declared with `async def`."""
-    from inspect import isasyncgenfunction, iscoroutinefunction
-
     while isinstance(function, partial):
         function = function.func
     return callable(function) and any(
@@ -104,8 +100,6 @@ def blocking[F](function: F) -> F:
 
     A plain decorator around an async function counts as async if it uses `functools.wraps`.
     """
-    from inspect import unwrap
-
     if callable(function) and (is_async(function) or is_async(unwrap(function))):
         return cast(F, resolving(function))
     return function
@@ -156,8 +150,6 @@ class AsyncRunner:
 
     def loop(self) -> asyncio.AbstractEventLoop:
         """Return the caller's loop if the current thread can wait for it, or else the runner's own."""
-        import asyncio
-
         loop = _caller_loop.get()
         if loop is not None and loop is not asyncio._get_running_loop():
             return loop
@@ -199,8 +191,6 @@ class AsyncRunner:
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
     """Run a loop until it is stopped, and then clean up as `asyncio.run` does."""
-    import asyncio
-
     asyncio.set_event_loop(loop)
     try:
         loop.run_forever()
@@ -228,8 +218,6 @@ class PendingCalls:
     """Calls that one thread has started and not yet waited for. A number identifies each of them."""
 
     def __init__(self, runner: AsyncRunner) -> None:
-        from queue import SimpleQueue
-
         self.runner = runner
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: dict[int, asyncio.Task[Outcome]] = {}  # accessed only in the loop's thread
@@ -285,8 +273,6 @@ class PendingCalls:
             self._next()
 
     def _next(self) -> tuple[int, Outcome]:
-        from queue import Empty
-
         while True:
             try:
                 finished = self._finished.get(timeout=CHECK_SECONDS)
@@ -300,8 +286,6 @@ class PendingCalls:
 
 async def _awaited(call: Callable[[], Any]) -> Outcome:
     """Return the outcome of a call. Exceptions are caught because `SystemExit` would stop the loop."""
-    from asyncio import CancelledError
-
     # The call inherits the waiting thread's context, but must not wait for the loop that it runs on.
     _runner.set(None)
     _caller_loop.set(None)

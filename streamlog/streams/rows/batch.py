@@ -17,20 +17,16 @@ Invariants:
  3. Columns may be shared, so steps create new lists instead of modifying them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from itertools import compress
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog._native import speedups
-from streamlog.streams.rows.typedefs import Value
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers
-    from streamlog.streams.rows.records import ChangelogRecords
+lazy from streamlog.record import Headers
+lazy from streamlog.streams.rows.records import ChangelogRecords
+lazy from streamlog.streams.rows.typedefs import Value
 
 type Later[T] = T | Callable[[], T]
 

@@ -8,8 +8,6 @@ copy arrives, so a branch is recognized by its *ends*: the outputs, stores and r
 Its steps are compared only if that is not enough. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 from zlib import crc32

@@ -10,13 +10,12 @@ Invariants:
  3. A field that was added to the class after the instance was stored gets its default.
 """
 
-from __future__ import annotations
-
 import sys
 from copy import deepcopy
 from enum import Enum
 from functools import lru_cache, reduce
 from typing import Any, Final
+lazy from dataclasses import MISSING
 
 import msgspec
 
@@ -166,8 +165,6 @@ def _default(cls: Any, name: str) -> Any:
         if not cls.model_fields[name].is_required():
             return cls.model_fields[name].get_default(call_default_factory=True)
     elif hasattr(cls, "__dataclass_fields__"):
-        from dataclasses import MISSING
-
         field = cls.__dataclass_fields__[name]
         if field.default is not MISSING or field.default_factory is not MISSING:
             return field.default_factory() if field.default is MISSING else field.default

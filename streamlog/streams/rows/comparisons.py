@@ -3,16 +3,14 @@
 JSON has dates and times as strings, so a string that meets such a constant is parsed first.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Container
-from datetime import date, datetime
 from enum import Enum
 from functools import partial
 from numbers import Number
 from uuid import UUID
 
+from streamlog.dates import date, datetime
 from streamlog.streams.rows.typedefs import Value
 
 

@@ -4,8 +4,6 @@ Copying runs no constructor or validator of a data class. Immutable values are r
 objects that cannot be copied, such as locks and connections. `tasks/ownership.py` decides where copies are needed.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from copy import deepcopy

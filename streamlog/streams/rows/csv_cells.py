@@ -1,21 +1,16 @@
 """Give expressions the values of the CSV cells, decimals and durations that records hold as text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.errors import ConfigError
 from streamlog.files.column_types import ColumnTypes, types_of
-from streamlog.streams.rows.typedefs import Value
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers
-    from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.typedefs import TextType, Value
+lazy from streamlog.record import Headers
+lazy from streamlog.streams.rows.expressions import ColumnFunction
 
 _SORTABLE: Final = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d[:.\d]*)?|\d\d:\d\d[:.\d]*")
 """A date or time whose text is in the order of its value. It remains text."""
@@ -52,17 +47,31 @@ def with_text_types(column: ColumnFunction, values: list[Value]) -> list[Value]:
     fields = column.fields
     if fields is not None and fields.isdisjoint(column.text_types):
         return values
-    converters = {name: partial(_parsed, type) for name, type in column.text_types.items()}
-    return [_converted(value, converters, fields) for value in values]
+    types = {name: type for name, type in column.text_types.items() if fields is None or name in fields}
+    return [_with_types(value, types) for value in values]
+
+
+def _with_types(value: Value, wanted: TextType | None) -> Value:
+    if not isinstance(wanted, dict):
+        return _parsed(wanted, value) if wanted is not None and type(value) is str else value
+    if isinstance(value, list):
+        return [_with_types(item, wanted.get(None)) for item in value]
+    if isinstance(value, dict):
+        return {name: _with_types(item, wanted.get(name) or wanted.get(None)) for name, item in value.items()}
+    if not isinstance(value, msgspec.Struct):
+        return value
+    names = [name for name in value.__struct_fields__ if name in wanted]
+    return msgspec.structs.replace(
+        value, **{name: _with_types(getattr(value, name), wanted[name]) for name in names}
+    )
 
 
 def retyped(column: ColumnFunction, results: list[Value]) -> list[Value]:
     """Convert the strings that were stored for a column of one field before that field had its `text_types`."""
-    if not column.text_types or len(fields := column.fields or ()) != 1:
-        return results
-    if (wanted := column.text_types.get(*fields)) is None:
-        return results
-    return [_parsed(wanted, result) if type(result) is str else result for result in results]
+    wanted: TextType | None = column.text_types
+    for name in column.path:
+        wanted = wanted.get(name) or wanted.get(None) if isinstance(wanted, dict) else None
+    return [_with_types(result, wanted) for result in results] if isinstance(wanted, type) else results
 
 
 def _parsed(type: type, text: str) -> Value:

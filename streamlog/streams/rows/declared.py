@@ -1,9 +1,7 @@
 """The formats of declared topics as those of streams, and the description of a table that a stream writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -16,10 +14,8 @@ from streamlog.streams.rows.formats import Format
 from streamlog.values.class_fields import has_fields
 from streamlog.values.descriptions import Encoding
 from streamlog.values.keys import NULL_KEY, value_of, written_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.rows.windows import Windows
 
 _NAMES: Final = ("bytes", "str", "int64", "json", "msgpack")
 
@@ -79,7 +75,7 @@ def declared_key_converter(
                     f"the group of None has no key in the declared topic {topic!r}. To leave it out, put "
                     ".filter(lambda key, _: key is not None, with_key=True) before `to`"
                 ) from None
-            raise WriteCheck(codec, topic, "key", is_stream=True).rejection(value, error) from error
+            raise WriteCheck(codec, topic, "key").rejection(value, error) from error
 
     return convert
 

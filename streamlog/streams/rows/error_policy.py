@@ -4,10 +4,9 @@ If a step processes many records in one call and cannot tell which of them faile
 smaller batches until a single record fails.
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Sequence
 
 from streamlog import pitfalls
 from streamlog.client.groups.error_policy import ErrorPolicy
@@ -26,12 +25,8 @@ from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.rows.output_limits import OutputLimits
 from streamlog.streams.rows.typedefs import OnError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.records import OutputRecords
 
 CLOCK_SKEW_MS: Final = 300_000
 """A stream time that is further ahead of the wall clock comes from a wrong clock."""
@@ -82,6 +77,8 @@ class Faults:
         """The number of records that arrived after all their windows had closed."""
         self.has_matched: dict[object, bool] = {}
         """For each join with a table that has got records, whether any of them has found a row."""
+        self.has_missing_versions = False
+        """Whether a lookup has failed because compaction may have removed the row of its time."""
         self._dropped_late: dict[str, tuple[int, int, int, str | None]] = {}
         """The number of late records that the current batch has dropped, and the stream time, by step."""
 

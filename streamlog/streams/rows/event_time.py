@@ -1,27 +1,24 @@
 """Extracts and validates the event times of input records, before they are merged and processed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timedelta
+from datetime import timedelta
 from operator import sub
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.config.durations import format_duration
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError, InvalidTimestampError
-from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import has_none, types_in
-from streamlog.streams.rows.typedefs import Value
 from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
 from streamlog.values.zones import zone_of
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.expressions import ColumnFunction
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.async_calls import resolved
+lazy from streamlog.streams.rows.expressions import ColumnFunction
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.rows.typedefs import Value
 
 LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""

@@ -12,8 +12,6 @@ value and a UUID equals its text, if one of the two is a constant. A string is c
 time as the date or time that it holds.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -24,13 +22,13 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
-from streamlog.streams.rows.comparisons import with_plain_forms
-from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.signatures import check_signature
-from streamlog.streams.rows.typedefs import ComputeColumn, Value
-from streamlog.values.dataclass_unions import implied_tag
 from streamlog.values.numbers import EXACT
+lazy from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
+lazy from streamlog.streams.rows.comparisons import with_plain_forms
+lazy from streamlog.streams.rows.copies import copied, is_read_only
+lazy from streamlog.streams.rows.typedefs import ComputeColumn, TextType, Value
+lazy from streamlog.values.dataclass_unions import implied_tag
 
 type Function = Callable[[Value], Value]
 
@@ -288,7 +286,7 @@ class ColumnFunction:
         """Whether it may change the values that it is applied to."""
         self.sorted_by: ColumnFunction | None = None
         """For a top-N, what the values are sorted by later, when their headers are gone."""
-        self.text_types: dict[str, type] = {}
+        self.text_types: dict[str | None, TextType] = {}
         """The fields that the input's description or SQL has as numbers or durations, and its JSON as strings."""
         self.computed_fields: set[str] = set()
         """Those that a step or query wrote. They are no CSV cells, although their records keep the file's headers."""
@@ -363,6 +361,14 @@ class ColumnFunction:
         if template.count("{r}") != len(first) or len(self._expression._fields) != len(first):
             return None
         return frozenset(self._expression._fields)
+
+    @property
+    def path(self) -> tuple[str, ...]:
+        """The field that its results come from, after those that contain it. It is empty if there are several."""
+        if self._expression is None:
+            return ()
+        fields, is_selection = fields_in(self._expression)
+        return fields if is_selection or len(fields) == 1 else ()
 
     @property
     def is_whole(self) -> bool:

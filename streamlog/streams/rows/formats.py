@@ -20,18 +20,15 @@ unknown outside the process and must be every second element. If it is not, or i
 decoded one by one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from datetime import date
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain
 from keyword import iskeyword
 from math import isfinite
-from typing import TYPE_CHECKING, Any, Final, Literal, get_origin
+from typing import Any, Final, Literal, get_origin
 from uuid import UUID
 
 import msgspec
@@ -39,6 +36,7 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.client import serde
 from streamlog.client.declared_formats import declared_serde, encoding_of
+from streamlog.dates import date
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
@@ -54,15 +52,15 @@ from streamlog.values.foreign_types import (
     union_members,
 )
 from streamlog.values.keys import KEY_ENCODER, in_order, unquoted, value_of, written_key
+lazy from streamlog.columns import Columns
+lazy from streamlog.files.imported_rows import ImportedRows
+lazy from streamlog.record import Headers
+lazy from streamlog.streams.rows.key_numbers import KeyNumbers
+lazy from streamlog.values.equal_keys import Identities
+lazy from streamlog.values.shapes import TypeShape
 
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.record import Headers
-    from streamlog.streams.rows.key_numbers import KeyNumbers
-    from streamlog.values.shapes import TypeShape
-
-Bytes = list[bytes | None]
-UNNAMED: Final = object()
+type Bytes = list[bytes | None]
+UNNAMED = sentinel("UNNAMED")
 """Pass this to `format_of` for the JSON format of a table whose application did not specify one."""
 
 _NAMED: Final[dict[str, serde.Serde[Any]]] = {"bytes": serde.BYTES, "str": serde.STR, "int64": serde.INT64}
@@ -114,6 +112,8 @@ class Format:
     """Decodes a key with the type that it was computed with, if the program has named no format."""
     stored_spellings: tuple[list[str], set[bytes]] | None = None
     """The IDs of the changelogs with these keys, and those of their keys that keep their spelling."""
+    identify: Identities | None = None
+    """The function that has given equal keys one spelling; see `steps.equal_keys`."""
     is_small = False
     """Whether every value is known to be a few numbers."""
     fields: tuple[str, ...] = ("key", "value", "timestamp")
@@ -165,8 +165,6 @@ class Format:
             return codec.imported
         if not (isinstance(codec, serde.TypedSerde) and codec.format == "json" and has_fields(codec.of_type)):
             return None
-        from streamlog.files.imported_rows import ImportedRows
-
         return ImportedRows(self.name, encoding_of(codec), codec.deserialize, lambda: False)
 
     def self_contained(self, columns: Columns) -> Columns:
@@ -200,6 +198,8 @@ class Format:
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
         """Return the function that encodes a key as the keys of this format's topic are."""
+        if (identify := self.identify) is not None:
+            return lambda value: identify([written_key(value)])[0]
         if isinstance(self.codec, serde.OrderedKeySerde):
             order = self.codec.field_order
             return lambda value: in_order(written_key(value), order)

@@ -6,13 +6,11 @@
 Keys are hashed once, and each aggregate then finds its groups by index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from streamlog._native import speedups
-from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.rows.typedefs import Value
 
 COUNT, SUM, MIN, MAX, LISTS = range(5)
 """The operations of `reduce_groups`."""

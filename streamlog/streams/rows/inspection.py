@@ -1,7 +1,5 @@
 """Inspect the bytecode of an application's functions. Each answer errs on the side that is stated."""
 
-from __future__ import annotations
-
 import builtins
 import dis
 from types import FunctionType

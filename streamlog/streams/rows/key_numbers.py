@@ -1,7 +1,5 @@
 """Watch the keys that a step computes, for their types and for dataclass fields that the stored keys lack."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any

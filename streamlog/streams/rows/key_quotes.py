@@ -12,27 +12,23 @@ Equal numbers and instants get one spelling if the keys are compared. A key keep
 0.4.0 has, and all keys do if a joined topic has such spellings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
 from streamlog.client.declarations.descriptions import description_of
+from streamlog.dates import date, datetime
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.topology import RepartitionNode, changelog_topic, repartition_topic
 from streamlog.values.keys import equalized, is_typed_string, text_of, written_key
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import TopicPartition
-    from streamlog.streams.program import Program
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.rows.formats import Format
 
 _QUOTED: Final = (UUID, date, Enum)
 SAMPLE_RECORDS: Final = 50

@@ -5,23 +5,21 @@
     a final result                    it has been emitted              goes to the topic NAME-late
     neither                           the window is evicted            goes to the topic NAME-late
 
+`running/final_grace.py` decides how long a final result waits without a grace period.
+
 Tumbling and hopping windows without `keep=` are lasting, unless only their final results are used: they are evicted
 when their input has been deleted (see `running/deleted_input.py`), instead of by stream time.
 
 This depends on the steps after an aggregation, so it is decided when the topology is planned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import force_setattr
 
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.rows.topology import Node
 
 ENDLESS_MS: Final = 1 << 60
 """A grace period that never ends. Adding a timestamp to it does not overflow 64 bits."""

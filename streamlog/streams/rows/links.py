@@ -7,8 +7,6 @@ Such a topic interleaves the records of several tasks, like a repartition topic,
 watermark in the same way. Only SQL queries have links, because their catalogue lists each topic's writers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -29,7 +27,7 @@ class Feed(NamedTuple):
     is_ordered: bool = False
 
 
-Inputs = Mapping[str, Feed | None]
+type Inputs = Mapping[str, Feed | None]
 """The input topics of an application, with None for those that no other application writes."""
 
 

@@ -1,13 +1,11 @@
 """The arguments of the aggregates that compare or add their values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from decimal import Decimal
 
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.rows.typedefs import Value
 
 
 class ComparedColumn(ColumnFunction):

@@ -1,10 +1,8 @@
 """Find the results that an output topic would reject, before they can fail a whole transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
@@ -25,10 +23,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.streams.rows.batch import has_none
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.records import OutputRecords
 
 AHEAD_MS_DEFAULT: Final = "3600000"
 BATCH_OVERHEAD_BYTES: Final = 100

@@ -1,14 +1,10 @@
 """The serialized records that a batch writes to changelogs and other topics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.streams.rows.formats import Bytes
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers
+lazy from streamlog.record import Headers
 
 
 class ChangelogRecords(NamedTuple):
@@ -30,7 +26,7 @@ class OutputRecords(NamedTuple):
     timestamps: int | list[int]
     """One timestamp for all records, or one for each."""
     partition: int | None = None
-    headers: Sequence[Headers] | None = None
+    headers: "Sequence[Headers] | None" = None
 
     def not_before(self, earliest_ms: int) -> OutputRecords:
         """Return the records with each earlier timestamp replaced by this one."""

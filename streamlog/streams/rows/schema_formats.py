@@ -7,14 +7,13 @@ The `subject` of an input's serde describes only that input, so no schema of a v
 unless the registry denies the application its own subject.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Sequence
 from copy import deepcopy
 from functools import cached_property, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -32,14 +31,10 @@ from streamlog.streams.rows.formats import Bytes, Format, exact_format
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.shapes import Misfit, TypeShape, from_json, may_be_versions
 from streamlog.values.versions import linked
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Headers
-    from streamlog.schemas.decoding import Writer
-    from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Headers
+lazy from streamlog.schemas.decoding import Writer
+lazy from streamlog.streams.rows.batch import RowBatch
 
 _GUID: Final = b"\1"
 

@@ -1,7 +1,5 @@
 """Check a function's parameters when the topology is built, instead of failing at the first record."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import FunctionType
 

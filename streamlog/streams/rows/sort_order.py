@@ -3,16 +3,14 @@
 NaN is greater than all other numbers, and numbers are less than strings, as in SQL's ORDER BY.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, datetime
 from decimal import Decimal
 from functools import total_ordering
 from itertools import chain, repeat
 from operator import ne, neg
 from typing import Any, Final, NamedTuple
 
+from streamlog.dates import date, datetime
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.typedefs import Value
 

@@ -3,8 +3,6 @@
 These names change whenever a program is edited, so signatures and store names never use them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from types import FunctionType

@@ -1,7 +1,5 @@
 """Recognize the dates whose order as text is not their order in time."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -10,8 +10,6 @@ Two mechanisms make results independent of partitions, processes and batches:
 This module decides where each mechanism is needed, so that other programs do not pay for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

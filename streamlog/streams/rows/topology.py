@@ -15,28 +15,24 @@ Invariants:
  2. The names of stores and topics come from the program or from their contents, never from a counter.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zlib import crc32
 
 import msgspec
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.lateness import choose_limits
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.event_time import TimeRule
-    from streamlog.streams.rows.expressions import ColumnFunction
-    from streamlog.streams.rows.formats import Format
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.tasks.disk import DiskRegion
-    from streamlog.streams.tasks.task import Task
-    from streamlog.streams.tasks.typedefs import AnyStore
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.event_time import TimeRule
+lazy from streamlog.streams.rows.expressions import ColumnFunction
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.rows.lateness import choose_limits
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.typedefs import AnyStore
 
 VALUES: Final = "values"
 """Requirement: the decoded values."""
@@ -73,10 +69,10 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """The declaration of a state store."""
 
     name: str
-    format: Format
-    key_format: Format
-    windows: Windows | None = None
-    make: Callable[[], AnyStore] | None = None
+    format: "Format"
+    key_format: "Format"
+    windows: "Windows | None" = None
+    make: "Callable[[], AnyStore] | None" = None
     """Creates the store, if it is not a plain `store.Store`."""
     source_topic: str | None = None
     """For a table, the topic that it is restored from. Other stores have a changelog."""
@@ -88,13 +84,13 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For a stream join, returns the keys in a changelog record, which has many records of the input."""
     is_internal: bool = False
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
-    make_on_disk: Callable[[DiskRegion], AnyStore] | None = None
+    make_on_disk: "Callable[[DiskRegion], AnyStore] | None" = None
     """Replaces `make` if the application keeps its state on disk."""
     is_lasting: bool = False
     """Whether its windows are kept as long as their input, instead of for `keep_ms`. See `lateness.py`."""
     is_unlimited: bool = False
     """Whether, in addition, all later steps can take an update of any of its windows."""
-    accepting: Windows | None = None
+    accepting: "Windows | None" = None
     """Its windows, with the grace period that applies."""
 
     @property

@@ -10,23 +10,23 @@ Objects that occur several times in a value are restored as separate copies, and
 `ZoneInfo` is restored as its UTC offset.
 """
 
-from __future__ import annotations
-
 import sys
 from binascii import a2b_base64, b2a_base64
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
 from copy import copy
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
-from importlib import import_module
 from itertools import chain
 from math import isfinite
 from typing import Any, Final
 from uuid import UUID
+lazy from zoneinfo import ZoneInfo
 
 import msgspec
+lazy import numpy
 
+from streamlog.dates import date, datetime
 from streamlog.streams.rows.classes import contents_of, find_class, is_supported, name_of, rebuild
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.branches import Branch
@@ -70,13 +70,13 @@ def _clock_fields(value: Value) -> list[Any]:
 def _clock(cls: Any) -> Callable[[str, int, str | None], Any]:
     def read(text: str, fold: int, zone: str | None) -> Any:
         value = cls.fromisoformat(text).replace(fold=fold)
-        return value if zone is None else value.replace(tzinfo=import_module("zoneinfo").ZoneInfo(zone))
+        return value if zone is None else value.replace(tzinfo=ZoneInfo(zone))
 
     return read
 
 
 def _numpy(dtype: str, data: str, is_scalar: bool, *shape: int) -> Any:
-    array = import_module("numpy").frombuffer(bytearray(a2b_base64(data)), dtype).reshape(shape)
+    array = numpy.frombuffer(bytearray(a2b_base64(data)), dtype).reshape(shape)
     return array[()] if is_scalar else array
 
 

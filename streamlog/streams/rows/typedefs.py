@@ -4,13 +4,10 @@ Public signatures use `Any` itself for values that reach a user's code. If such 
 overloaded function, mypy selects the first overload for an alias of `Any`, and may then reject a valid program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from streamlog.record import Record
+lazy from streamlog.record import Record
 
 type Value = Any
 """A user's value: a decoded record key or value, a row of a table, or the result of a user's function."""
@@ -29,3 +26,6 @@ type ComputeColumn = Callable[[list[Value]], list[Value]]
 
 type OnError = str | Callable[[Record, Exception], object]
 """An error policy: `"raise"`, `"skip"`, or a function that takes the failed record and the exception."""
+
+type TextType = type | dict[str | None, TextType]
+"""The type of a value that JSON has as a string, or those within an object. None stands for every element."""

@@ -12,14 +12,12 @@ window and on time for the next.
 Invariant: the assignment does not depend on how the rows are divided into batches.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from copy import copy
 from datetime import tzinfo
 from operator import sub
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from streamlog._native import speedups
 from streamlog.config.durations import Duration, duration_ms, format_duration, parse_duration
@@ -28,9 +26,6 @@ from streamlog.errors.wording import invalid_argument
 from streamlog.streams.rows.batch import running_max
 from streamlog.values.calendars import DAY_MS, Calendar
 from streamlog.values.zones import zone_of
-
-if TYPE_CHECKING:
-    from typing import Self
 
 _SIZES: Final = {"DAY": "1d", "WEEK": "1w", "MONTH": "1mo"}
 
@@ -45,6 +40,8 @@ class Windows:
     has_grace = True
     has_keep = True
     """Whether the program has chosen these. `lateness.py` describes what applies otherwise."""
+    has_default_grace = False
+    """Whether they belong to one aggregation, whose final results get the application's default grace period."""
     calendar: Calendar | None = None
     merges = False
     """Whether a record can merge two windows into one, as it does with sessions."""
@@ -61,6 +58,11 @@ class Windows:
     def longest_grace_ms(self) -> int:
         """The grace period with which a window accepts records for as long as `keep_ms` keeps it."""
         return max(self.grace_ms, self.keep_ms - self.size_ms)
+
+    @property
+    def open_ms(self) -> int:
+        """The least `keep_ms` with which a window is kept until it has closed."""
+        return self.size_ms + self.grace_ms
 
     def with_grace(self, grace_ms: int) -> Self:
         """Return windows with the same bounds and another grace period."""
@@ -321,7 +323,7 @@ def tumbling(
         size: The length of each window, as a `timedelta` or a string such as `"1m"`. `"1w"` is a calendar week
             from Monday, and `"1mo"` a calendar month.
         grace: How long after its end a window still accepts out-of-order records. By default it accepts them
-            for as long as it is kept, or until its end if it has a final result.
+            for as long as it is kept, or for five seconds if it has a final result.
         keep: How long after its end a window can be read from the store. By default it is kept as long as its
             input, and at least a day.
         size_ms: The size in milliseconds, as an alternative to `size`.
@@ -378,7 +380,7 @@ def hopping(
         size: The length of each window, as a `timedelta` or a string such as `"1m"`.
         advance: The time between the starts of consecutive windows. It must not exceed `size`.
         grace: How long after its end a window still accepts out-of-order records. By default it accepts them
-            for as long as it is kept, or until its end if it has a final result.
+            for as long as it is kept, or for five seconds if it has a final result.
         keep: How long after its end a window can be read from the store. By default it is kept as long as its
             input, and at least a day.
         size_ms: The size in milliseconds, as an alternative to `size`.

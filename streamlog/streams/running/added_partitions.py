@@ -9,13 +9,11 @@ While no process runs, one transaction hands over what was tied to the input's p
 in its offsets, and the rows of the tables that were restored from it. The decision is recorded after that.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -52,10 +50,8 @@ from streamlog.streams.tasks.large_values import entry_key
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import MEMBER_MARK, WINDOW_MARK, Store
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 CHECKED_OFFSETS: Final = 1_000
 """The number of the last processed records whose keys are checked in each partition."""

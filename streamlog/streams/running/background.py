@@ -4,24 +4,20 @@ No caller is waiting for such a run, so a failure is logged immediately, and the
 until it is started again.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import asyncio
+lazy from asyncio import AbstractEventLoop
+lazy from collections.abc import Callable, Iterator
 
 from streamlog.runtime import ERROR, Logger
 from streamlog.streams.rows.async_calls import use_loop
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.run_state import close_engine, open_engine
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from collections.abc import Callable, Iterator
-
-    from streamlog.runtime import Task
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.runtime import Task
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 JOIN_CHECKS: Final = 500
 CHECK_MS: Final = 2
@@ -131,8 +127,6 @@ class ContextRun:
 
 async def _in_thread(call: Callable[[], None]) -> None:
     """Make a blocking call in another thread. A cancellation propagates only after the call has finished."""
-    import asyncio
-
     future = asyncio.get_running_loop().run_in_executor(None, call)
     cancellation: BaseException | None = None
     while not future.done():

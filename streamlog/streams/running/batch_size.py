@@ -1,7 +1,5 @@
 """Chooses how many records a batch may hold, from the time and the memory that they take."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,15 +4,10 @@ An *origin* is a source or a repartition step. Origins belong to one group if th
 join or the same store without being repartitioned again.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+lazy from collections.abc import Iterable, Mapping
 
 from streamlog.streams.rows.topology import Node, RepartitionNode, StoreSpec, Topology
 from streamlog.streams.running.key_placement import HASHES, KeyPlacement
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
 
 
 class CopartitionGroup:

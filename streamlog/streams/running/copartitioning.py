@@ -18,10 +18,9 @@ Invariants:
     `decisions`), so all processes and later runs make the same choice.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable
 
 import msgspec
 
@@ -36,6 +35,7 @@ from streamlog.streams.running.decisions import Decisions
 from streamlog.streams.running.input_repartition import input_move_names, set_input_moves
 from streamlog.streams.running.key_placement import (
     CRC32,
+    HASHES,
     MURMUR2,
     SAMPLE_OFFSETS,
     has_moved_keys,
@@ -43,13 +43,9 @@ from streamlog.streams.running.key_placement import (
     split_by_murmur2,
 )
 from streamlog.streams.running.topics import partition_counts
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.records import OutputRecords
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 INPUTS: Final = "inputs:"
 PARTITIONER: Final = "partitioner:"
@@ -166,6 +162,14 @@ class Copartitioning:
         return split_by_murmur2(
             send, move.partitions, runtime_of(self._cluster).random.randrange(move.partitions)
         )
+
+    def partition_of(self, move: RepartitionNode, key: bytes) -> int:
+        """Return the partition to which a repartition step sends a key."""
+        group = next((group for own, group in self._routes.values() if own is move), None)
+        if group is not None and group.partitioner is None:
+            self._choose_late(group)
+        partitioner = None if group is None else self._partitioner_of(move, group)
+        return HASHES[partitioner or CRC32](key) % move.partitions
 
     # -- evidence --------------------------------------------------------------------------------------------
 

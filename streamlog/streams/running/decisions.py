@@ -5,19 +5,14 @@ wins. The others write the winning value again, so that it is also the one that 
 `app.reset()` deletes the topic, and with it all decisions.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Mapping
 
 from streamlog.streams.rows.topology import stores_topic
 from streamlog.streams.running.topics import input_topics
 from streamlog.streams.tasks.store_signatures import note_meanings
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 RECORDS_MAX: Final = 2**31 - 1
 

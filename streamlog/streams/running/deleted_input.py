@@ -6,12 +6,10 @@ entries get tombstones. A later record would give it a partial result, so all wi
 Finding these windows reads the event times of the whole input, which is therefore done less often for a large one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterator, Mapping
 from math import gcd
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.streams.deployment.manifest import EVICTED, SCANNED, read_evictions, write_recorded
 from streamlog.streams.rows.topology import CLOCK, EVERY, PROCESS, Node, SourceNode, reached
@@ -21,14 +19,12 @@ from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.tasks.store_signatures import stored_entries
 from streamlog.streams.tasks.stream_time import UNLIMITED, WITHOUT_INPUT
 from streamlog.values.calendars import DAY_MS
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import TopicPartition
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.store import Store
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.store import Store
+lazy from streamlog.streams.tasks.task import Task
 
 HOUR_MS: Final = 3_600_000
 CHECK_MS: Final = 30_000

@@ -7,10 +7,8 @@ application 'shop', exactly once
         == repartition through shop-words-repartition ==
 """
 
-from __future__ import annotations
-
 from html import escape
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.streams.rows.topology import (
     Node,
@@ -19,9 +17,7 @@ from streamlog.streams.rows.topology import (
     repartition_topic,
 )
 from streamlog.streams.tasks.store_signatures import unused
-
-if TYPE_CHECKING:
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 WIDTH, HEIGHT, GAP_X, GAP_Y = 260, 44, 40, 34
 

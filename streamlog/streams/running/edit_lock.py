@@ -1,10 +1,8 @@
 """The lock that lets one process at a time change an application or a query. It is a consumer group of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.consuming.consumer import engine_of
@@ -12,10 +10,8 @@ from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.streams.running.replay import REBUILD_SUFFIX
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 ASSIGNMENT_SECONDS: Final = 0.01
 EXPIRY_CHECK_MS: Final = 50

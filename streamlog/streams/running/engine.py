@@ -10,14 +10,11 @@ A batch that fails is not rolled back in memory. The engine restores the stores 
 resumes at the committed offsets, which is also correct if the outcome of the transaction is unknown.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import nullcontext
 from enum import Enum, auto
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.producing.producer import backend_of as producer_backend_of
@@ -40,7 +37,7 @@ from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.time_analysis import Timing
-from streamlog.streams.rows.topology import EVERY, Subtopology
+from streamlog.streams.rows.topology import EVERY, RepartitionNode, Subtopology, origins_of
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.deleted_input import DeletedInput
@@ -60,6 +57,7 @@ from streamlog.streams.running.topics import (
     make_topics,
     widen_repartition,
 )
+from streamlog.streams.steps.empty_total import TOTAL
 from streamlog.streams.steps.joins.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk_files import Disks, delete_unused_files
@@ -73,14 +71,11 @@ from streamlog.streams.tasks.restoration import restore
 from streamlog.streams.tasks.task import Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
 from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
-from streamlog.streams.tasks.window_archive import archive_file
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
-    from streamlog.streams.deployment.lifecycle import Deployment
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.running.time_lags import TimeLags
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.deployment.lifecycle import Deployment
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.running.time_lags import TimeLags
 
 POLL_SECONDS: Final = 0.25
 READ_RECORDS_MIN: Final = 10_000
@@ -243,6 +238,8 @@ class Engine:
         program = self.program
         cluster = self.cluster
         self._committed: dict[TopicPartition, int] = {}
+        self._first_ends = dict(self._until or {})
+        """The input that must be processed before an aggregate without groups counts as empty."""
         self._positions: dict[TopicPartition, tuple[int, TimeProgress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
@@ -413,6 +410,9 @@ class Engine:
 
     def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether this process has processed its partitions up to `ends`, and its repartition topics."""
+        return not any(task.totals for task in self.tasks.values()) and self._has_processed(ends)
+
+    def _has_processed(self, ends: dict[TopicPartition, int]) -> bool:
         reader = self._reader
         if not reader.buffers:  # other processes may have all partitions
             membership = engine_of(self._consumer).membership
@@ -521,6 +521,8 @@ class Engine:
             self.check_held_results(max(self._idle.default_ms, HELD_CHECK_MS))
         if not (taken or self._is_explained or self._idle.holding_ms):  # a finite run is about to end
             self._deleted_input.check_again()
+        if not taken and any(task.totals for task in self.tasks.values()):
+            self._find_empty_totals()
         is_evicting = self._until is None and self._deleted_input.evict(self.tasks.values(), wall_ms)
         if not (taken or is_evicting or self._is_due(wall_ms) or any(fold.seed for fold in self._folds())):
             has_advanced = self._has_advanced()
@@ -547,6 +549,21 @@ class Engine:
             taken.clear()  # before the next collection
         return count
 
+    def _find_empty_totals(self) -> None:
+        """Once the input has been processed, tell the tasks which of their aggregates without groups lack a row."""
+        self._first_ends = self._first_ends or self.ends()
+        if not self._has_processed(self._first_ends):
+            return
+        key = TOTAL.encode()
+        for task in self.tasks.values():
+            while task.totals:
+                node = task.totals.pop()
+                move = origins_of(node)[0]
+                assert node.store is not None and isinstance(move, RepartitionNode)
+                is_owner = self._copartitioning.partition_of(move, key) == task.partition
+                if is_owner and task.store(node.store).entries.get(key) is None:
+                    task.empty_totals.add(node)
+
     def _process(self, taken: dict[TopicPartition, TakenRecords], wall_ms: int) -> int:
         for context in self._lookups.values():
             context.before_batch()
@@ -568,13 +585,15 @@ class Engine:
         self._traffic.stepped(taken.values(), worked_us - begun_us, self.clock.monotonic_us() - worked_us)
         self._records_max = min(2 * self._records_max, self.program.options.commit_records)
         self.faults.finish_batch()
+        has_totals = False
         for task in self.tasks.values():
+            has_totals |= bool(task.empty_totals)  # their rows can be repartitioned
             task.commit()
         self.batches_applied = self.batches_sent
         self._recovery = Recovery.NONE
         self._maintain()
         has_advanced = self._has_advanced()
-        return sum(counts) or int(has_advanced or self._deleted_input.has_evicted)
+        return sum(counts) or int(has_advanced or has_totals or self._deleted_input.has_evicted)
 
     def _has_advanced(self) -> bool:
         """Return whether a tracked partition's offset or progress has changed since the last call."""
@@ -649,7 +668,7 @@ class Engine:
                 self._traffic.profile.timed,
                 self._resent,
                 self._lookups,
-                partial(archive_file, self.cluster, self.program.options.state_dir),
+                self._checkpoints.archive_file,
             )
             self.restoring = task
             if self.lags is not None:

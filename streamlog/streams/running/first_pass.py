@@ -4,11 +4,8 @@ The event times are read in advance. The steps with a default limit then get a g
 delay among those records, until they have passed (see `time_lags.py`). Input that is in order needs none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from operator import sub
-from typing import TYPE_CHECKING
 
 from streamlog.client.services.internals import runtime_of
 from streamlog.record import TopicPartition
@@ -21,12 +18,10 @@ from streamlog.streams.running.input_times import input_times
 from streamlog.streams.running.time_lags import BackfillMarker, TimeLags, lags_of
 from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.tasks.store_signatures import stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.deployment.parts import Parts
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.parts import Parts
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def first_pass(

@@ -1,16 +1,12 @@
 """Describe an application's topics and steps for `Cluster.flow`."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.flow_registry import Component, FlowStep, publish
 from streamlog.errors.wording import plural
 from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores_topic, topics_of, upstream_of
 from streamlog.streams.running.topics import input_topics
-
-if TYPE_CHECKING:
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 DETAIL_CHARS_MAX: Final = 200
 

@@ -1,9 +1,7 @@
 """Report results that are held back by an idle partition, or by a grace period that is longer than the input."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
 from streamlog.config.durations import format_duration
@@ -12,12 +10,10 @@ from streamlog.record import TopicPartition
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.tasks.progress import highest_times
 from streamlog.streams.tasks.watermarks import clock_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.tasks.task import Task
 
 LONG_GRACE_MS: Final = 3_600_000
 OVERDUE_MS_MIN: Final = 10_000

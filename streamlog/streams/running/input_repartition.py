@@ -6,18 +6,13 @@ A table after such a step can no longer be restored from its source topic, so it
 inserted step is not part of store signatures. It depends on a cluster's records, so it can be removed again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Mapping
 
 from streamlog.streams.rows.topology import Node, RepartitionNode, Topology
 from streamlog.streams.steps.repartition import repartition_node
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 TABLE: Final = "table"
 """The kind of the node that `app.table` adds after its source."""

@@ -1,9 +1,6 @@
 """Read the event times of the records that an input has, without processing them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from streamlog.client.services.internals import runtime_of
 from streamlog.columns import FIELDS
@@ -11,11 +8,9 @@ from streamlog.record import TopicPartition
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.declared import declared_inputs
 from streamlog.streams.running.reader import prepared
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.topology import SourceNode
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.topology import SourceNode
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def input_times(

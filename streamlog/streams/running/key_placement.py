@@ -4,21 +4,16 @@ Kafka does not record a topic's partitioner. streamlog and librdkafka hash keys 
 kafka-python and KafkaJS use murmur2.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterable, Mapping
 
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.client.services.internals import backend_of
 from streamlog.record import TopicPartition
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.records import OutputRecords
 
 CRC32: Final = "crc32"
 MURMUR2: Final = "murmur2"

@@ -1,15 +1,10 @@
 """Create the topic NAME-late, which gets the records that are too late under a default limit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.client.services.derived_topics import DerivedTopics, readable_config
 from streamlog.streams.running.topics import OUTPUT
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def make_late_topic(cluster: Cluster, name: str, inputs: Sequence[str]) -> None:

@@ -1,10 +1,8 @@
 """Connect the stream-table joins of an engine with its reader."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.derived_topics import DerivedTopics
 from streamlog.errors import InvalidPartitionsError
@@ -14,14 +12,12 @@ from streamlog.streams.steps.joins.lookup_context import LookupContext
 from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.steps.joins.rereading import Rereader
 from streamlog.streams.tasks.task import Task
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.error_policy import Faults
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.resent_records import ResentRecords
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.error_policy import Faults
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.resent_records import ResentRecords
 
 REPLACED_ROWS: Final = {
     **WINDOWED_CHANGELOG,

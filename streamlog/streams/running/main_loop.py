@@ -1,10 +1,9 @@
 """The main loop of an application, which processes batches until it is stopped or reaches the end."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Iterator
 
 from streamlog.client.active_runs import ActiveRun
 from streamlog.client.cluster_core import backend_of
@@ -25,13 +24,8 @@ from streamlog.streams.rows.topology import SourceNode
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.flow import publish_error
 from streamlog.streams.running.run_state import close_engine, open_engine
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from streamlog.record import TopicPartition
-    from streamlog.streams.running.runnable import RunnableProgram
-
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 _RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
 PAUSE_MS: Final = 50

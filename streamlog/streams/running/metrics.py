@@ -9,20 +9,16 @@ metrics are aggregated over all its tasks. Rates are not lowered during the firs
 Source: Kafka's ThreadMetrics and TaskMetrics; KIP-444, KIP-869.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.services.internals import backend_of
 from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name, mean_of
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.running.profiler import Profile
-
-if TYPE_CHECKING:
-    from streamlog.streams.running.engine import Engine
-    from streamlog.streams.tasks.intake import TakenRecords
+lazy from streamlog.streams.running.engine import Engine
+lazy from streamlog.streams.tasks.intake import TakenRecords
 
 THREAD: Final = "kafka.streams:type=stream-thread-metrics"
 TASK: Final = "kafka.streams:type=stream-task-metrics"

@@ -4,10 +4,7 @@ Several processes of the new version may start together. Only one of them does t
 lock and then find nothing left to do. A start is refused only under that lock, because the work can look like a fault.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING
 
 from streamlog.streams.deployment.changelog_swap import finish_swap
 from streamlog.streams.deployment.comparison import other_version
@@ -18,10 +15,8 @@ from streamlog.streams.running.engine import Engine, Recovery, TopicsChanged
 from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.reset import rebuild
 from streamlog.streams.running.topics import make_computed_outputs
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 class EditedEngine(Engine):

@@ -1,21 +1,16 @@
 """Plan a program for the topics of a cluster, and compare it with what its earlier versions have stored."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from streamlog.streams.deployment.findings import Kind
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.refusal import refusal
 from streamlog.streams.rows.topology import Subtopology
 from streamlog.streams.running.added_partitions import keep_state, preview_kept_state
+from streamlog.streams.running.final_grace import choose_final_grace
 from streamlog.streams.running.table_logs import choose_table_logs
 from streamlog.streams.running.topics import input_topics, partition_counts
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def plan_topology(program: RunnableProgram, cluster: Cluster) -> list[Subtopology]:
@@ -45,6 +40,7 @@ def deployment_of(
 ) -> Deployment:
     """Survey the cluster without changing it. A running program passes its `plans`."""
     if plans is None:
+        choose_final_grace(program, cluster)
         preview_kept_state(program, cluster)
         plans = plan_topology(program, cluster)
     return Deployment(program, cluster, plans)
@@ -52,6 +48,7 @@ def deployment_of(
 
 def checked_deployment(program: RunnableProgram, cluster: Cluster) -> Deployment:
     """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
+    choose_final_grace(program, cluster)
     keep_state(program, cluster)
     deployment = deployment_of(program, cluster, plan_topology(program, cluster))
     deployment.check(allows_pending=program.run.applies_edits or program.is_running)

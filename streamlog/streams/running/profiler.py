@@ -7,10 +7,8 @@ the output of its parents.
 Invariant: measuring does not compute a lazy column of values that the application does not need.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.recording import SAMPLE_RECORDS, Measurements, Recorder
 from streamlog.client.report import Report, StepReport, StoreReport
@@ -28,13 +26,11 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.steps.partials import WindowPartials
 from streamlog.streams.tasks.typedefs import AnyStore
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.event_time import EventTimes, TimeRule
-    from streamlog.streams.running.engine import Engine
-    from streamlog.streams.tasks.intake import TakenRecords
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.event_time import EventTimes, TimeRule
+lazy from streamlog.streams.running.engine import Engine
+lazy from streamlog.streams.tasks.intake import TakenRecords
+lazy from streamlog.streams.tasks.task import Task
 
 SAMPLE_ENTRIES: Final = 256
 """The number of entries from which a store's size is estimated, divided among its partitions."""

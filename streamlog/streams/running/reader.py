@@ -1,12 +1,10 @@
 """Reads an application's input partitions into buffers."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import compress
 from operator import is_not
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -14,6 +12,7 @@ from streamlog.client.consuming.consumer import engine_of, keep_resent_copies
 from streamlog.client.declarations.holds import hold_tables
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.groups.resent_copies import Failure, columns_for, failures_in
+from streamlog.client.reading.missed_tombstones import note_harmless_ends
 from streamlog.client.services.internals import runtime_of
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
@@ -25,13 +24,12 @@ from streamlog.streams.running.planning import check_no_gap
 from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.streams.rows.event_time import EventTimes, TimeRule
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.schemas.frames import self_contained
+lazy from streamlog.streams.rows.event_time import EventTimes, TimeRule
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 FEW_RECORDS: Final = 100
 FEED_SECONDS: Final = 0.01
@@ -39,7 +37,7 @@ FEED_POLLS: Final = 25
 """`feed` gives up after this many empty polls."""
 FETCH_WAIT_MS: Final = 50
 """On Kafka, a partition that is resumed is not read until the pending fetch for the others returns."""
-Assigned = Callable[[Mapping[TopicPartition, TimeProgress], Mapping[TopicPartition, int]], None]
+type Assigned = Callable[[Mapping[TopicPartition, TimeProgress], Mapping[TopicPartition, int]], None]
 
 
 class InputReader:
@@ -99,6 +97,10 @@ class InputReader:
         """Revoked partitions are read again from the committed offset, even if they are assigned back."""
         self._is_assigning = False
         self._uncommitted: Consumer | None = None
+        self._tables = {
+            *program.table_stores.values(),
+            *(spec.table_topic for spec, _ in program.topology.stores.values()),
+        }
         self._group = cluster.consumer_group(program.name, list(timing.readers))
         self.consumer = self._group.consumer(
             enable_auto_commit=False,
@@ -114,6 +116,11 @@ class InputReader:
 
     def _hold_tables(self, assigned: list[TopicPartition]) -> None:
         inputs = [tp for tp in assigned if tp.topic not in self._timing.moves]
+        if tables := [tp for tp in inputs if tp.topic in self._tables]:
+            committed = self._group.offsets()
+            note_harmless_ends(
+                self._cluster, self._group.group_id, {tp: committed.get(tp, 0) for tp in tables}
+            )
         hold_tables(self._cluster, self._group, self.consumer, inputs)
 
     def close(self) -> None:
@@ -345,8 +352,6 @@ def prepared(program: RunnableProgram, declared: Mapping[str, Any], polled: list
             declared[part.topic].self_contained(part) if part.topic in declared else part for part in parts
         ]
     if id_headers := program.id_headers:
-        from streamlog.schemas.frames import self_contained
-
         parts = [
             self_contained(part, names) if (names := id_headers.get(part.topic)) else part for part in parts
         ]

@@ -1,10 +1,8 @@
 """The topology and the engine with which a rebuild processes an application's input again."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -23,10 +21,8 @@ from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.first_pass import backfill_lags
 from streamlog.streams.running.time_lags import TimeLags
 from streamlog.streams.running.topics import all_partitions
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 REBUILD_SUFFIX: Final = "-__rebuild"
 """The suffix of the application name under which a rebuild runs. Its group and topics are deleted."""

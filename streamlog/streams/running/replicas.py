@@ -10,15 +10,13 @@ Invariants:
  3. The stores of the engine's tasks are never modified here.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Mapping
 
 from streamlog.client.reading.log_follower import LogFollower
-from streamlog.client.reading.retention_limits import RetentionLimits
-from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged, may_lack_tombstones
+from streamlog.client.reading.stale_copies import LogPosition, may_have_diverged
 from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -27,7 +25,9 @@ from streamlog.streams.deployment.manifest import read_evictions, read_recorded
 from streamlog.streams.deployment.old_forms import OldForms, old_forms_of
 from streamlog.streams.deployment.rewriting import Entries, as_records, keep_latest
 from streamlog.streams.deployment.upgrade import evicted_starts
+from streamlog.streams.running.final_grace import choose_final_grace
 from streamlog.streams.running.table_logs import choose_table_logs
+from streamlog.streams.tasks.archive_files import temporary_file
 from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk_files import REPLICAS, Disks
 from streamlog.streams.tasks.progress import decode_progress
@@ -36,18 +36,13 @@ from streamlog.streams.tasks.store_signatures import check_meaning
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task import new_store
 from streamlog.streams.tasks.watermarks import clock_key
-from streamlog.streams.tasks.window_archive import archive_file
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.formats import Bytes
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.store import Store
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.formats import Bytes
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.store import Store
 
 MARKER_CHECK_MS: Final = 2
 MARKER_CHECKS: Final = 50
@@ -93,12 +88,12 @@ class Replicas:
         self._is_global = is_global
         self._runtime = runtime_of(cluster)
         if program.run.engine is None:
+            choose_final_grace(program, cluster)
             choose_table_logs(program, cluster, creates=False)
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
         self._log_ends: dict[int, LogPosition] = {}
         """The end of each partition at the last update."""
-        self._limits = RetentionLimits(cluster, self.topic)
         self._replicas: dict[int, Replica] = {}
         self._follower = LogFollower(cluster, self.topic)
         is_on_disk = program.options.on_disk and not is_global
@@ -198,7 +193,6 @@ class Replicas:
     def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:
         """Create the missing replicas, and read the committed records before the given offsets."""
         consumer = self._follower.consumer
-        tombstone_ms = self._limits.current().tombstone_ms
         with backend_of(self.cluster).together():
             firsts = consumer.beginning_offsets(ends)
             stable = consumer.end_offsets(ends)
@@ -208,7 +202,9 @@ class Replicas:
             if (
                 replica is None
                 or not firsts[tp] <= replica.next_offset <= max(end, firsts[tp])
-                or may_lack_tombstones(now_ms - replica.updated_ms, tombstone_ms)
+                or self._follower.may_lack_tombstones(
+                    [(tp.partition, range(replica.next_offset, end))], replica.updated_ms
+                )
             ):
                 replica = self._replicas[tp.partition] = self._new_replica(tp)
                 replica.next_offset, replica.updated_ms = firsts[tp], now_ms
@@ -240,7 +236,7 @@ class Replicas:
 
     def _new_replica(self, tp: TopicPartition) -> Replica:
         open_disk = None if self._disks is None else self._disks.open
-        open_archive = partial(archive_file, self.cluster, self._program.options.state_dir)
+        open_archive = partial(temporary_file, self.cluster, self._program.options.state_dir)
         return Replica(self._spec, new_store(self._spec, open_disk, open_archive), tp)
 
     def _is_upgraded(self) -> bool:

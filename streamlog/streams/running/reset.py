@@ -11,12 +11,9 @@ A rebuild includes every store that must agree with the named one: those after i
 they follow. It checks first that the input is complete, and replaces the old changelogs only at its end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -71,6 +68,7 @@ from streamlog.streams.running.added_partitions import keep_state
 from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
 from streamlog.streams.running.edit_lock import rebuild_lock
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.final_grace import choose_final_grace
 from streamlog.streams.running.first_pass import add_existing
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of, plan_topology
@@ -90,12 +88,10 @@ from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.replaced_rows import STORE_PREFIX
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 from streamlog.streams.tasks.stream_time import UNLIMITED
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.deployment.changes import StoreChange
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.changes import StoreChange
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.task import Task
 
 
 def check_stopped(program: RunnableProgram, action: str) -> None:
@@ -135,6 +131,7 @@ def reset(
     cluster = program.cluster
     check_stopped(program, "reset it")
     decisions = restore_input_moves(program, cluster)
+    choose_final_grace(program, cluster)
     choose_table_logs(program, cluster)
     if store is None:
         _reset_all(program, cluster, [key for key in decisions.values if key.startswith(GROWN)], publish)
@@ -256,7 +253,7 @@ def delete_recorded(program: RunnableProgram, cluster: Cluster) -> None:
     stores = {*recorded(cluster, program.name), *meanings_of(program)}
     if stores_topic(program.name) in cluster.topics:  # an interrupted reset must not look complete
         write_recorded(cluster, program.name, {**dict.fromkeys(stores, UNFINISHED), POSITION: None})
-    _delete(program, cluster, stores, manifest.moves if manifest else ())
+    delete_topics(program, cluster, stores, manifest.moves if manifest else ())
     checkpoints = Checkpoints(program, cluster)
     checkpoints.clear()
     checkpoints.close()
@@ -298,14 +295,14 @@ def rebuild(
     copartitioning = Copartitioning(program, cluster)  # first, because it can add steps
     part = PartialTopology(program, cluster, [*lasts, *sinks])
     program.topology.rebuilt = names
-    again = _replaying(program, part)
+    again = replaying(program, part)
     copartitioning.share_with(again.name)
     moves = [*move_topics(program, part.nodes), *deployment.replaced_moves(names)]
     skipped = waiting_ends(cluster, moves, committed)  # the new state includes those records
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     graces = _continued_graces(deployment, names, publishes=bool(sinks))
-    _delete(again, cluster, part.stores)  # left over from an interrupted reset
+    delete_topics(again, cluster, part.stores)  # left over from an interrupted reset
     backfills = Backfills(cluster, program.name, parts, until := {**committed, **ends})
     _choose_backfills(again, backfills, manifest, changes, include_late)
     with _opened_by(publication.opens()):
@@ -332,7 +329,7 @@ def rebuild(
         swap_changelogs(cluster, program.name, swap)
         write_recorded(cluster, program.name, evictions)
         delete_unused_files(program, cluster)
-    _delete(again, cluster, part.stores)
+    delete_topics(again, cluster, part.stores)
     _report(f"{program.subject} has rebuilt {', '.join(map(repr, names)) or 'its output'}", publication)
     return not cutoffs
 
@@ -394,7 +391,7 @@ def _continued_graces(
     }
 
 
-def _replaying(program: RunnableProgram, part: PartialTopology) -> RunnableProgram:
+def replaying(program: RunnableProgram, part: PartialTopology) -> RunnableProgram:
     """Return a program that runs some steps under another name, without outputs or dead letters."""
     again = copy(program)
     again.name = program.name + REBUILD_SUFFIX
@@ -435,7 +432,7 @@ def _prepare_rebuild(program: RunnableProgram, cluster: Cluster) -> Deployment:
     """Return the deployment with its offsets restored. Raise for the findings that a rebuild cannot resolve."""
     keep_state(program, cluster)
     deployment = deployment_of(program, cluster)
-    blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
+    blocking = (Kind.MIRRORED, Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
     if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
         raise refusal(program, findings)
     deployment.restore_offsets()
@@ -586,7 +583,7 @@ def _keeping_longer(program: RunnableProgram, extra_ms: Mapping[str, int]) -> It
             windows.keep_ms -= ms
 
 
-def _delete(
+def delete_topics(
     program: RunnableProgram, cluster: Cluster, stores: Iterable[str], moves: Iterable[str] = ()
 ) -> None:
     """Delete an application's offsets, then the internal topics that only it uses, and its disk stores."""

@@ -1,18 +1,14 @@
 """Report the errors that an application retries, so that it never stalls silently."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import INFO, Logger
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.running.flow import publish_error
-
-if TYPE_CHECKING:
-    from streamlog.errors import StreamlogError
-    from streamlog.runtime.clock import Clock
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.errors import StreamlogError
+lazy from streamlog.runtime.clock import Clock
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 STALLED_MS: Final = 1_000
 """An application that has been failing for this long shows the error in its status."""

@@ -1,6 +1,7 @@
 """Apply a table's rows before the records that need them, where the merge by time would apply them too late.
 
     A record that precedes its key's first row needs the rows that were written before it.
+    A record that precedes its table's first import needs all rows of that.
     A row can be stored after newer rows of other keys, as in a history that is sorted by key.
 
 This does not change the result of a lookup by time, which finds the replaced rows as well.
@@ -8,12 +9,10 @@ This does not change the result of a lookup by time, which finds the replaced ro
 A lookup of the latest row also gets a compacted table first. Its older records would otherwise find no row.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import running_max
@@ -21,12 +20,10 @@ from streamlog.streams.rows.topology import EVERY
 from streamlog.streams.steps.joins.lookup_node import LookupNode
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.written_times import written_times
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.tasks.intake import Frontier, PartitionBuffer
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.steps.joins.lookup_context import LookupContext
+lazy from streamlog.streams.tasks.intake import Frontier, PartitionBuffer
 
 
 class _Lookup(NamedTuple):
@@ -106,6 +103,8 @@ class RowOrder:
                 if not rows and place not in complete_ms:
                     continue
                 written = self._written(lookup, stream, times[tp], table)
+                if times[tp][0] < (imported_ms := self._contexts[lookup.join].imported_ms):
+                    written = [max(imported_ms, time_ms) for time_ms in written or [-1] * len(times[tp])]
                 # Another writer of a repartition topic can still add rows before the later ones.
                 count = bisect_right(rows, complete_ms.get(place, UNLIMITED))
                 early = rows[:count]

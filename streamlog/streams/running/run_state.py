@@ -1,10 +1,9 @@
 """The state of an application's current or most recent run, and the opening and closing of its engine."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary
+lazy from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -16,15 +15,13 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.runtime.hooks import forks
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.engine import Engine
-    from streamlog.streams.running.profiler import Profile
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.disk_files import Disks
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.deployment.lifecycle import PendingEdits
+lazy from streamlog.streams.running.engine import Engine
+lazy from streamlog.streams.running.flow import publish_error, publish_flow
+lazy from streamlog.streams.running.profiler import Profile
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.disk_files import Disks
 
 _running: Final[WeakKeyDictionary[object, dict[str, RunnableProgram]]] = WeakKeyDictionary()
 """The applications that are running in this process, by cluster and name."""
@@ -47,12 +44,12 @@ class RunState(Struct):
         failure: The exception that ended the most recent run, if that ran in the background.
     """
 
-    engine: Engine | None = None
-    last_engine: Engine | None = None
+    engine: "Engine | None" = None
+    last_engine: "Engine | None" = None
     log_ids: dict[str, str] = {}
     log_epochs: dict[tuple[str, int], int] = {}
-    disks: Disks | None = None
-    profile: Profile | None = None
+    disks: "Disks | None" = None
+    profile: "Profile | None" = None
     is_started: bool = False
     applies_edits: bool = False
     failure: BaseException | None = None
@@ -81,8 +78,6 @@ class RunState(Struct):
 
 def open_engine(program: RunnableProgram) -> Engine:
     """Return the engine, first creating it on the application's own cluster if there is none."""
-    from streamlog.streams.running.flow import publish_error, publish_flow
-
     if program.run.engine is not None:
         return program.run.engine
     try:
@@ -100,9 +95,6 @@ def open_engine(program: RunnableProgram) -> Engine:
 
 def create_engine(program: RunnableProgram, cluster: Cluster) -> Engine:
     """Create an engine on the given cluster, and make it the application's engine."""
-    from streamlog.streams.deployment.lifecycle import PendingEdits
-    from streamlog.streams.running.engine import Engine
-
     if try_claim(program, cluster) is not program:
         raise name_in_use(program)
     run = program.run

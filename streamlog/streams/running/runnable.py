@@ -1,25 +1,20 @@
 """`RunnableProgram`: a program together with the state of its current or most recent run."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from copy import copy
-from typing import TYPE_CHECKING
+from typing import Self
+lazy from asyncio import AbstractEventLoop
+lazy from collections.abc import Callable, Iterator
 
 from streamlog.client.services.internals import runtime_of
 from streamlog.streams.builder import ProgramBuilder
 from streamlog.streams.running.run_state import RunState
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from collections.abc import Callable, Iterator
-    from typing import Self
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.hooks import Hooks
-    from streamlog.streams.program import Options
-    from streamlog.streams.running.engine import Engine
-    from streamlog.streams.running.main_loop import ThreadedRun
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.hooks import Hooks
+lazy from streamlog.streams.program import Options
+lazy from streamlog.streams.running.background import BackgroundRun
+lazy from streamlog.streams.running.engine import Engine
+lazy from streamlog.streams.running.main_loop import ThreadedRun
 
 
 class RunnableProgram(ProgramBuilder):
@@ -59,6 +54,4 @@ class RunnableProgram(ProgramBuilder):
 
     def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
         """Prepare a run for `streamlog.aio`, which cannot import this package. Async steps run on `loop`."""
-        from streamlog.streams.running.background import BackgroundRun
-
         return BackgroundRun(self, stop_at_end, loop)

@@ -6,11 +6,8 @@ written to a repartition topic is therefore below its end offset. The same holds
 applications write.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -26,18 +23,16 @@ from streamlog.streams.tasks.progress import Route, SavedTime, TimeProgress, hig
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark, WatermarkInput
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.rows.topology import Node, Subtopology
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.steps.joins.lookup_context import LookupContext
+lazy from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task_time import IdleTimeouts
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.rows.topology import Node, Subtopology
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.tasks.task import Task
-    from streamlog.streams.tasks.task_time import IdleTimeouts
-
-Tasks = Mapping[tuple[int, int], "Task"]
+type Tasks = Mapping[tuple[int, int], "Task"]
 
 
 class Scheduler:

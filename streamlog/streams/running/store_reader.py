@@ -9,25 +9,18 @@ While the engine owns all partitions, a read takes no lock and makes no request.
 Invariant: a read never waits for the engine's thread, which may be waiting for the reader's event loop.
 """
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
+lazy from collections.abc import Callable, Sequence
 
 from streamlog.client.services.internals import backend_of, runtime_of
 from streamlog.errors import IllegalStateError, StoreForkedError
 from streamlog.streams.running.replicas import Replicas
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.running.runnable import RunnableProgram
-    from streamlog.streams.tasks.store import Store
-    from streamlog.streams.tasks.task import Task
-
-T = TypeVar("T")
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.streams.tasks.store import Store
+lazy from streamlog.streams.tasks.task import Task
 
 REUSE_REMOTE_US: Final = 1_000
 REUSE_EMBEDDED_US: Final = 50
@@ -44,8 +37,8 @@ _NO_TASKS: Final = ()
 class _Update(NamedTuple):
     """The stores of all partitions, the tasks at that time, and the period in which they may be reused."""
 
-    tasks: Sequence[Task] | None
-    stores: list[Store]
+    tasks: "Sequence[Task] | None"
+    stores: "list[Store]"
     since_us: int = 0
     until_us: int = 0
 
@@ -65,7 +58,7 @@ class StoreReader:
         self._replicas: Replicas | None = None
         self._substitute: StoreReader | None = None
 
-    def read(self, query: Callable[[list[Store]], T]) -> T:
+    def read[T](self, query: Callable[[list[Store]], T]) -> T:
         """Call `query` with one store for each partition, and return its result.
 
         The query must not return anything that reads the stores later. It is repeated if a rebalance replaced

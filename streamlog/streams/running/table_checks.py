@@ -1,18 +1,12 @@
 """Check at the start of a run for tables whose options would later make the results wrong."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.declarations.expired_rows import check_rows_can_expire
 from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.topology import topics_of, upstream_of
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def check_tables(program: RunnableProgram, cluster: Cluster) -> None:

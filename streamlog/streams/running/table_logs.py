@@ -1,17 +1,11 @@
 """Decide which tables need a changelog because their own topic may lose what the application must remember."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.client.declarations.default_retention import default_retention_ms
 from streamlog.client.services.derived_topics import is_compacted
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.rows.topology import changelog_topic
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.program import Program
 
 
 def choose_table_logs(program: Program, cluster: Cluster, *, creates: bool = True) -> None:

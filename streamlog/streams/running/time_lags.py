@@ -10,22 +10,17 @@ backfill travels through each task's steps like a marker:
 Records that follow the marker on one input while a step awaits it on another still get the longer grace period.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import Node, RepartitionNode, Subtopology
 from streamlog.streams.tasks.join_buffer import JoinBuffer
+lazy from streamlog.streams.running.reader import InputReader
+lazy from streamlog.streams.tasks.stream_time import StreamTime
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.running.reader import InputReader
-    from streamlog.streams.tasks.stream_time import StreamTime
-    from streamlog.streams.tasks.task import Task
-
-TaskStep = tuple[Node, int]
+type TaskStep = tuple[Node, int]
 """A step, and the partition number of its task."""
 
 

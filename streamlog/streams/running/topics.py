@@ -5,10 +5,8 @@ timestamps of their records, and have no retention time. A result has the timest
 computed from, so a retention time would delete the results of old records immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,10 +29,8 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.steps.output_fields import read_described_fields
 from streamlog.values.descriptions import Description
 from streamlog.values.output_types import common_types
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 OUTPUT: Final = {**EVENT_TIME, "cleanup.policy": "delete", "retention.ms": "-1"}
 REPARTITION: Final = {**OUTPUT, "retention.bytes": "-1"}

@@ -1,16 +1,14 @@
 """`StoreView`: read the committed contents of a state store from any thread and any process."""
 
-from __future__ import annotations
-
 from abc import ABCMeta
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import suppress
-from datetime import date, datetime
 from functools import cached_property
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any
 
 from streamlog.client.suggestions import Listed
+from streamlog.dates import date, datetime
 from streamlog.errors import ConfigError, IllegalStateError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
@@ -27,13 +25,11 @@ from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.values.keys import NULL_KEY, plain_forms, written_key
 from streamlog.values.times import timestamp_of
 from streamlog.values.zones import to_utc
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
-if TYPE_CHECKING:
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.running.runnable import RunnableProgram
-
-_MISSING: Final = object()
+_MISSING = sentinel("_MISSING")
 
 
 class _MappingType(Listed, ABCMeta):
@@ -181,6 +177,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             return (NULL_KEY,)
         if isinstance(key, bytes) and not uses_registry(format):
             return (written_key(key),)
+        if format.identify is not None and (respelled := self._encode_key(key)) is not None:
+            return (respelled,)
         if self._has_plain_keys:
             return plain_forms(key)
         found: dict[bytes | None, None] = {}

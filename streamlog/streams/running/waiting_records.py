@@ -4,11 +4,8 @@ The rebuilt stores get those records from the input, so the application must ski
 outputs of events need them too, the current program first processes them without reading more input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from copy import copy
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -29,12 +26,10 @@ from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.replay import PartialTopology
 from streamlog.streams.running.run_state import RunState
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import TopicPartition
-    from streamlog.streams.deployment.lifecycle import Deployment
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.streams.deployment.lifecycle import Deployment
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 
 def move_topics(program: RunnableProgram, nodes: Iterable[Node]) -> list[str]:

@@ -4,32 +4,28 @@ A writer's progress is read from the committed offsets of its group, wherever it
 Its topology is not needed, because the metadata of each offset names the topics that the partition feeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog import pitfalls
-from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.client.services.internals import backend_of
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.links import Feed, Links
-from streamlog.streams.rows.time_analysis import Lineage
-from streamlog.streams.tasks.progress import TimeProgress, decode_progress
-from streamlog.streams.tasks.stream_time import UNLIMITED
-from streamlog.streams.tasks.watermarks import PartitionState, Upstream, WatermarkInput
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import committed_with_metadata
+lazy from streamlog.streams.rows.links import Feed, Links
+lazy from streamlog.streams.rows.time_analysis import Lineage
+lazy from streamlog.streams.tasks.progress import TimeProgress, decode_progress
+lazy from streamlog.streams.tasks.stream_time import UNLIMITED
+lazy from streamlog.streams.tasks.watermarks import PartitionState, Upstream, WatermarkInput
 
 STALL_MS: Final = 60_000
 """A writer that holds a watermark back for this long without advancing is logged."""
 TABLE_STALL_MS: Final = 15_000
 """A writer that lookups wait for is logged after this long without advancing. A killed process is replaced sooner."""
-Committed = Mapping[TopicPartition, tuple[int, TimeProgress]]
+type Committed = Mapping[TopicPartition, tuple[int, TimeProgress]]
 
 
 class Writers:

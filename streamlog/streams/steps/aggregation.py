@@ -1,10 +1,7 @@
 """Add the nodes of an aggregation to a topology: `group_by`, a move if one is needed, and `aggregate`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.key_quotes import KeyQuotes
@@ -20,6 +17,7 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates.result_shapes import key_shape, result_encoding
+from streamlog.streams.steps.empty_total import with_empty_total
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
 from streamlog.streams.steps.key_types import watch_keys
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
@@ -28,13 +26,11 @@ from streamlog.streams.steps.partials import receive_partials, send_partials
 from streamlog.streams.steps.result_types import reduced_type, result_type
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.steps.typedefs import AnyTable, StreamOrTable
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.expressions import ColumnFunction
-    from streamlog.streams.rows.formats import Format
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.expressions import ColumnFunction
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.tasks.task import Task
 
 
 def add_aggregation(
@@ -50,6 +46,7 @@ def add_aggregation(
     counter: int | None = None,
     is_net: bool = False,
     is_local: bool = False,
+    is_total: bool = False,
 ) -> AnyTable:
     """Aggregate a stream or table. The arguments are described in `AggregationSpec`.
 
@@ -58,8 +55,10 @@ def add_aggregation(
         is_net: Whether one change for each row of a table and batch is enough. Otherwise even a row that is
             replaced within the batch creates its group, which then remains with a count of 0.
         is_local: Whether the rows of each group are known to be in one task already.
+        is_total: Whether all rows have the key `TOTAL`, whose group exists even without them.
     """
     program = of.program
+    is_total = is_total and program.hooks.has_empty_totals
     format = aggregates.store_format(program.format("json", "value"))
     if key is not None:
         watch_keys(program, key_format, name)
@@ -88,7 +87,8 @@ def add_aggregation(
 
     def open_last(task: Task) -> Operate:
         emits_each = needs_each(program.topology.nodes, last)
-        return (aggregate_by_key if has_key_windows else GlobalAggregate)(spec, task, last, emits_each)
+        step = (aggregate_by_key if has_key_windows else GlobalAggregate)(spec, task, last, emits_each)
+        return with_empty_total(step, aggregates, task, last) if is_total else step
 
     parent = first = program.add(_first_node(of.node, spec, is_table, is_net, open_first))
     if (key is not None or of.is_moved) and not is_local:
@@ -103,6 +103,7 @@ def add_aggregation(
             passes=[EACH],
             store=spec.store,
             is_table=True,
+            ticks=is_total,
             arguments=", ".join(filter(None, [aggregates.arguments, described(counter=counter)])),
         )
     )

@@ -9,12 +9,10 @@ Invariants:
  2. Results are returned and errors are handled in record order, as they are without concurrency.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.errors import ConfigError
 from streamlog.runtime.clock import SystemClock
@@ -22,10 +20,8 @@ from streamlog.streams.rows.async_calls import is_async, pending_calls, resolved
 from streamlog.streams.rows.copies import copied_column
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import elements_of, kept
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.tasks.task import Task
 
 
 def check_concurrency(concurrency: object, step: str) -> None:

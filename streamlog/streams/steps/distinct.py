@@ -7,27 +7,23 @@ if the first row was late.
     value   <deadline>, or <deadline>+<expiry minus deadline>, in decimal digits
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from itertools import starmap
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, add_step
 from streamlog.streams.tasks.deadlines import FOREVER
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 HASHED_BYTES: Final = 32
 """The size of a hash. Only shorter groups are stored as they are, so the two forms cannot be confused."""
 _NO_DEADLINE: Final = b"-"
-Identify = Callable[[RowBatch], list[Any]]
-Entry = tuple[int, int]
+type Identify = Callable[[RowBatch], list[Any]]
+type Entry = tuple[int, int]
 """The deadline and the expiry of a group."""
 
 

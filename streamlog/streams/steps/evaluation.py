@@ -4,11 +4,9 @@ A column is computed in one loop. If a row raises, the number of results so far 
 resumes after it, so no function is called twice for a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.rows.async_calls import needs_await, resolved
 from streamlog.streams.rows.batch import RowBatch
@@ -16,11 +14,9 @@ from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.csv_cells import inputs_of, with_text_types
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
-
-Fill = Callable[[list[Value], Iterator[Value]], None]
+type Fill = Callable[[list[Value], Iterator[Value]], None]
 
 
 def computed(

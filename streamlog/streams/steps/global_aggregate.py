@@ -7,11 +7,9 @@ The state is the same for any batch size. An update's timestamp is the highest t
 it has no windows, has seen. Kafka Streams tracks one per key instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -30,9 +28,7 @@ from streamlog.streams.steps.late_records import Read, has_input_records, report
 from streamlog.streams.steps.partials import RowPartial, WindowPartials, part_of
 from streamlog.streams.tasks.store import stored_keys, times_of, windowed_key
 from streamlog.streams.tasks.stream_time import StreamTime
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 
 class AggregationSpec(msgspec.Struct, frozen=True, eq=False):

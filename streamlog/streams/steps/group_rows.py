@@ -7,12 +7,10 @@ The ID of a table's row is its key. The rows of a stream are numbered in order o
 sort keys of sorted groups, stay in memory with `store="disk"`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -23,11 +21,9 @@ from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import Lifetime, UpdatingStep
 from streamlog.streams.tasks.deadlines import FOREVER
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
-
-SortKey = tuple[Any, ...]
+type SortKey = tuple[Any, ...]
 """The result of `SortOrder.keys` for a row, followed by the row's ID."""
 FEW_CHANGES: Final = 32
 """With more changes than this, sorting a group again is faster than moving its elements for each change."""

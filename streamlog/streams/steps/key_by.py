@@ -7,10 +7,8 @@
 The two messages for a table's change can go to different tasks, so the keys of any results must include the group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -25,10 +23,8 @@ from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows, with_null_keys
 from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import WINDOW_MARK
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.tasks.task import Task
 
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(tuple[bytes | None, bytes | None, bool]).decode
@@ -37,7 +33,7 @@ _unpack = msgspec.msgpack.Decoder(tuple[bytes | None, bytes | None, bool]).decod
 class KeyedInput(NamedTuple):
     """The input of a step that works on groups of rows."""
 
-    program: ProgramBuilder
+    program: "ProgramBuilder"
     node: Node
     format: Format
     """The exact format in which the rows are repartitioned and stored."""

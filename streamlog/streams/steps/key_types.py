@@ -3,18 +3,17 @@
 The step that computes the keys may be in another process, so it records their types in the stores topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from uuid import UUID
 from zlib import crc32
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.classes import find_class, name_of
 from streamlog.streams.rows.key_numbers import KeyNumbers
@@ -22,16 +21,14 @@ from streamlog.streams.steps.result_types import store_computed_types
 from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
 from streamlog.values.foreign_types import python_scalar
 from streamlog.values.keys import KEY_ENCODER, NULL_KEY
-
-if TYPE_CHECKING:
-    from streamlog.streams.program import Program
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.rows.formats import Format
 
 _BUILT_IN: Final = {
     name_of(cls): cls
     for cls in (bool, int, float, Decimal, UUID, datetime, date, time, timedelta, dict, list, str, bytes)
 }
-Decode = Callable[[bytes], Any]
+type Decode = Callable[[bytes], Any]
 
 
 def watch_keys(program: Program, format: Format, step: str) -> None:

@@ -6,12 +6,10 @@ window, as in Kafka Streams.
 Invariant: the last update of each window does not depend on how the records are split into batches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.topology import OLDS, Node
@@ -20,13 +18,11 @@ from streamlog.streams.steps.global_aggregate import AggregationSpec, report_lat
 from streamlog.streams.steps.partials import RowPartial
 from streamlog.streams.steps.sessions import KeyWindows, Span, session, span_key
 from streamlog.streams.tasks.stream_time import UNLIMITED
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.tasks.key_window_store import Entry, KeyWindowStore
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.tasks.key_window_store import Entry, KeyWindowStore
-    from streamlog.streams.tasks.task import Task
-
-Update = tuple[bytes, Span, AggregateState, AggregateState, int, int]
+type Update = tuple[bytes, Span, AggregateState, AggregateState, int, int]
 """A window's key and span, its new and old state, the update's timestamp, and its position in the batch."""
 
 

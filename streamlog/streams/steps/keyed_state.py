@@ -4,10 +4,8 @@ State stays in the form in which it is written to the changelog. That is compact
 needs no second encoding. Indexes are derived from the store, and are rebuilt whenever it has been restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
@@ -17,10 +15,8 @@ from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.late_records import report_late_rows
 from streamlog.streams.tasks.deadlines import FOREVER, Deadlines
 from streamlog.streams.tasks.store import Store
-
-if TYPE_CHECKING:
-    from streamlog.streams.steps.key_by import KeyedInput
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.steps.key_by import KeyedInput
+lazy from streamlog.streams.tasks.task import Task
 
 
 class Lifetime(NamedTuple):

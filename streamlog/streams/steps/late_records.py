@@ -1,17 +1,12 @@
 """Report the records that are too late for a step, and write them to a topic unless they are to be dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.formats import written
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import EVERY, Node, RepartitionNode, reached
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.tasks.task import Task
 
 Read = tuple[bytes | None, bytes | None, int]
 """A record's key, value and timestamp."""

@@ -9,14 +9,12 @@ Hopping windows share panes: a row is reduced once, in the interval between two 
 to, and each window then combines the partials of its panes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import compress, islice, repeat
 from operator import sub
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from streamlog.streams.rows.batch import RowBatch, has_none, running_max
 from streamlog.streams.rows.expressions import ColumnFunction
@@ -33,10 +31,8 @@ from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows, 
 from streamlog.streams.steps.partials import NO_WINDOW, RowPartial, WindowPartials, merged
 from streamlog.streams.tasks.store import Store, split_key
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.key_quotes import KeyQuotes
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.rows.key_quotes import KeyQuotes
+lazy from streamlog.streams.tasks.task import Task
 
 BUFFERED_ROWS_MAX: Final = 32_768
 """The interval at which rows are reduced before the end of the batch, if that makes them much fewer."""

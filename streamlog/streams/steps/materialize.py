@@ -1,8 +1,6 @@
 """Materialize a table by storing the latest value of each key."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
@@ -18,9 +16,7 @@ from streamlog.streams.steps.missing_keys import (
 )
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 
 def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> Node:

@@ -1,18 +1,14 @@
 """Fail the records that reach a step which needs their keys, and have none. SQL has its own rules for NULL."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.reading.latest import lacks_keys
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.topology import Node, reached
 from streamlog.values.keys import NULL_KEY
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.tasks.task import Task
 
 NO_KEY: Final = "it has no key. Compute one with rekey(...), or drop such records with a filter"
 NO_ROW_KEY: Final = (

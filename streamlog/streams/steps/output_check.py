@@ -1,9 +1,7 @@
 """Apply the error policy to the results that an output would reject, or that its declared class could not read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client import serde
 from streamlog.client.handles import Handle, check_writable, formats_of, name_of
@@ -13,13 +11,11 @@ from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.rows.topology import VALUES, upstream_of
 from streamlog.streams.steps.evaluation import filled, kept
 from streamlog.streams.steps.output_fields import OutputFields
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.record import Headers
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.tasks.task import Task
 
 
 class OutputCheck:
@@ -44,9 +40,9 @@ class OutputCheck:
                 self._fields = OutputFields(lambda: program.cluster, self.topic)
             return
         if checks_keys and formats.key is not serde.BYTES and not isinstance(formats.key, serde.SchemaSerde):
-            self._keys = WriteCheck(formats.key, self.topic, "key", is_stream=True)
+            self._keys = WriteCheck(formats.key, self.topic, "key")
         if checks_values and formats.value is not serde.BYTES:
-            self._values = WriteCheck(formats.value, self.topic, "value", is_stream=True)
+            self._values = WriteCheck(formats.value, self.topic, "value")
             if isinstance(formats.value, serde.SchemaSerde):
                 self._registered = program.format(formats.value, "value")
 

@@ -4,15 +4,12 @@ Only the results show which fields of a dict have those types. SQL, sinks and la
 and order such fields by their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal
-from importlib import import_module
 from itertools import chain
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -21,22 +18,20 @@ from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import SourceNode, upstream_of
+from streamlog.streams.rows.typedefs import TextType
 from streamlog.values.class_fields import has_fields
 from streamlog.values.descriptions import Description, Encoding
 from streamlog.values.foreign_types import encode_hook
 from streamlog.values.shapes import ANY, Field, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.topology import Node
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.persistent.catalogue.text_types import text_types
+lazy from streamlog.streams.rows.topology import Node
 
 _PLAIN: Final = frozenset({NoneType, bool, int, float, str, bytes})
 _DECIMAL: Final = TypeShape("decimal")
 _FIELDS_MAX: Final = 200
 """Dicts with more names than this are maps, whose names are data and must not fill the description."""
 _TYPES: Final = {"decimal": Decimal, "duration": timedelta}
-_SQL_TYPES: Final = "streamlog.sql.persistent.catalogue.text_types"
-"""SQL is a higher layer, so this module is imported by name, and only if the cluster has a catalogue."""
 
 
 class OutputFields:
@@ -105,6 +100,15 @@ def _shape_of(values: list[Any], levels: int) -> TypeShape | None:
     return TypeShape("record", fields=fields) if fields else None
 
 
+def _text_type(shape: TypeShape) -> TextType | None:
+    """Return the types of the decimals and durations within a described value, if it has any."""
+    shape = shape.actual
+    parts: dict[str | None, TypeShape] = {field.name: field.shape for field in shape.fields}
+    parts |= {} if shape.element is None else {None: shape.element}
+    nested = {name: found for name, part in parts.items() if (found := _text_type(part))}
+    return nested or _TYPES.get(shape.kind)
+
+
 def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue: bool) -> None:
     """Let the expressions that compute with or order the fields of untyped JSON get their described types.
 
@@ -117,11 +121,13 @@ def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue
         description = description_of(cluster, source.topic, waits=False) or Description()
         encoding = description.value
         fields = (ANY if encoding is None else encoding.shape).actual.fields
-        types = {field.name: _TYPES[kind] for field in fields if (kind := field.shape.actual.kind) in _TYPES}
+        types: dict[Any, TextType] = {
+            field.name: found for field in fields if (found := _text_type(field.shape))
+        }
         computed = set() if description.is_declared else set(types)
         if uses_catalogue and CATALOGUE in cluster.topics:
             described = {field.name for field in fields}
-            columns, is_result = import_module(_SQL_TYPES).text_types(cluster, source.topic)
+            columns, is_result = text_types(cluster, source.topic)
             computed |= columns.keys() if is_result else set()
             types |= {name: type for name, type in columns.items() if name not in described}
         for node in nodes if types else ():
@@ -129,6 +135,6 @@ def read_described_fields(cluster: Cluster, nodes: list[Node], *, uses_catalogue
                 if isinstance(column, ColumnFunction):
                     ordered = column.sorted_by or column
                     # An expression such as `col.price == "0.00"` takes its only field for text.
-                    if not (ordered.has_string_constants and len(ordered.fields or ()) == 1):
+                    if not (ordered.has_string_constants and ordered.path):
                         ordered.text_types = ordered.text_types | types
                         ordered.computed_fields |= computed

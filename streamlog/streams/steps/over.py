@@ -5,12 +5,10 @@ summary of the earlier ones. Any other input gives a table: all rows are stored,
 can affect are computed again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import chain, compress, islice
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -22,9 +20,7 @@ from streamlog.streams.rows.typedefs import AggregateState, Value
 from streamlog.streams.steps.group_rows import GroupInput, SortedChanges, SortedStep
 from streamlog.streams.steps.key_by import KeyedInput, composite_key
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, Updates, add_step
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 _pack: Final = msgspec.msgpack.Encoder().encode
 _unpack: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, list[bytes]]).decode

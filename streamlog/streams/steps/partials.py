@@ -13,11 +13,9 @@ A record of a repartition topic has the key and timestamp of a Single. Its value
 `[starts, added, removed, read]`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -30,9 +28,7 @@ from streamlog.streams.rows.typedefs import Partial
 from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.steps.late_records import Read
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 NO_WINDOW: Final = (None,)
 

@@ -9,12 +9,10 @@ The result of a `process` or timer function is its output: None for nothing, a v
 `(key, value)` pair, a `Record`, or a list or generator of these. Awaitable results are awaited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count, repeat
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.producing.checks import check_headers
 from streamlog.config.durations import duration_ms, format_duration
@@ -36,14 +34,12 @@ from streamlog.streams.steps.state import State, apply_calls
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.watermarks import clock_key
 from streamlog.values.keys import NULL_KEY, written_key
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.tasks.intake import RecordLocations
+lazy from streamlog.streams.tasks.progress import TimeProgress
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.tasks.intake import RecordLocations
-    from streamlog.streams.tasks.progress import TimeProgress
-    from streamlog.streams.tasks.task import Task
-
-Output = tuple["bytes | None", Value, int, int, Headers]
+type Output = tuple["bytes | None", Value, int, int, Headers]
 """A row's key, value, timestamp, position in the batch, and headers."""
 TICKS_MAX: Final = 1_000
 """After a gap, such as a suspended computer or a timestamp from 1970, a timer fires for this many intervals."""

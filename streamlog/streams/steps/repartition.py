@@ -1,8 +1,7 @@
 """Repartitioning: sends each record to its key's partition through an internal topic."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, cast
+from typing import cast
+lazy from collections.abc import Iterable
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -12,12 +11,8 @@ from streamlog.streams.rows.topology import THEN, VALUES, Node, Operate, Reparti
 from streamlog.streams.steps.source import decoded, format_for
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.written_times import with_written_times, without_written_times
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.steps.joins.lookup_context import LookupContext
+lazy from streamlog.streams.tasks.task import Task
 
 
 def moved(stream: AnyStream, partitions: int | None = None, name: str | None = None) -> AnyStream:

@@ -3,11 +3,10 @@
 `Any` stands for a type that is unknown.
 """
 
-from __future__ import annotations
-
+import annotationlib
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, get_type_hints
+from typing import Any, Final, get_type_hints
 
 from streamlog.client.declarations.descriptions import output_types_of, store_output_types
 from streamlog.client.declared_formats import encoding_of
@@ -18,14 +17,12 @@ from streamlog.values.class_shapes import encoding_of_type
 from streamlog.values.foreign_types import union_members
 from streamlog.values.output_types import OutputTypes, common_types
 from streamlog.values.shapes import ANY, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
-    from streamlog.streams.rows.formats import Format
-    from streamlog.streams.rows.topology import Node
-    from streamlog.streams.steps.aggregates.composite import Aggregates
-    from streamlog.streams.steps.typedefs import AnyStream, StreamOrTable
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.rows.topology import Node
+lazy from streamlog.streams.steps.aggregates.composite import Aggregates
+lazy from streamlog.streams.steps.typedefs import AnyStream, StreamOrTable
 
 _KEEP_VALUES: Final = ("filter", "peek", "rekey", "split", "branch", "final")
 _KEEP_TYPE: Final = ("reduce", "min_", "max_", "first", "last")
@@ -38,7 +35,9 @@ def result_type(function: object, of: StreamOrTable) -> Any:
         return function
     with suppress(Exception):  # evaluating an annotation can raise anything
         if not isinstance(function, Expression):
-            return _required(get_type_hints(function).get("return", Any))
+            return _required(
+                get_type_hints(function, format=annotationlib.Format.FORWARDREF).get("return", Any)
+            )
         names, is_path = fields_in(function)
         found = _value_type(of) if is_path else Any
         for name in names:

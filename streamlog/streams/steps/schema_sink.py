@@ -1,9 +1,7 @@
 """Sinks whose keys or values use the schema registry. Each output topic has its own subjects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.schemas import frames
 from streamlog.streams.rows.arguments import described
@@ -15,10 +13,8 @@ from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.steps.output_check import OutputCheck
 from streamlog.streams.steps.sink import converted, sink_node
-
-if TYPE_CHECKING:
-    from streamlog.streams.steps.sink import CheckOf, ConvertKey
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.steps.sink import CheckOf, ConvertKey
+lazy from streamlog.streams.tasks.task import Task
 
 
 def schema_sink(

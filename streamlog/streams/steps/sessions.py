@@ -12,27 +12,23 @@ Not implemented: a closed sliding window that is read from the store also counts
 for it but in time for a later window. Its emitted results do not.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial as bind
 from functools import reduce
 from itertools import accumulate
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.config.durations import Duration, duration_ms, format_duration
-from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.rows.windows import Windows, grace_of, keep_of, note_choices
-from streamlog.streams.tasks.stream_time import UNLIMITED
+lazy from streamlog.streams.rows.typedefs import AggregateState, Partial
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.tasks.key_window_store import Entry
+lazy from streamlog.streams.tasks.stream_time import UNLIMITED
 
-if TYPE_CHECKING:
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.tasks.key_window_store import Entry
-
-Span = tuple[int, int]
-Merge = Callable[[AggregateState, AggregateState], AggregateState]
+type Span = tuple[int, int]
+type Merge = Callable[[AggregateState, AggregateState], AggregateState]
 
 
 class KeyWindows(Windows):
@@ -75,7 +71,7 @@ class session(KeyWindows):
     Args:
         gap: The longest time between two records of a session, such as `"30m"`.
         grace: How long a session accepts out-of-order records after its gap has passed. By default it accepts
-            them for as long as it is kept, unless it has a final result.
+            them for as long as it is kept, or for five seconds if it has a final result.
         keep: How long a session can be read from its store after its last record, in stream time. Defaults to a day.
         gap_ms: The gap in milliseconds, as an alternative to `gap`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
@@ -97,7 +93,7 @@ class session(KeyWindows):
     ) -> None:
         self.size_ms = duration_ms(gap, "gap", gap_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
-        self.keep_ms = max(keep_of(keep), self.size_ms + self.grace_ms)
+        self.keep_ms = max(keep_of(keep), self.open_ms)
         note_choices(self, grace, grace_ms, keep)
 
     @property
@@ -141,7 +137,7 @@ class sliding(KeyWindows):
     Args:
         size: The length of a window, such as `"1m"`.
         grace: How long a window accepts out-of-order records after its end. By default it accepts them for as
-            long as it is kept, unless it has a final result.
+            long as it is kept, or for five seconds if it has a final result.
         keep: How long a window can be read from its store after its end, in stream time. Defaults to a day.
         size_ms: The size in milliseconds, as an alternative to `size`.
         grace_ms: The grace period in milliseconds, as an alternative to `grace`.
@@ -161,8 +157,12 @@ class sliding(KeyWindows):
     ) -> None:
         self.size_ms = duration_ms(size, "size", size_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
-        self.keep_ms = self.size_ms + max(keep_of(keep), self.size_ms + self.grace_ms + 1)
+        self.keep_ms = max(self.size_ms + keep_of(keep), self.open_ms)
         note_choices(self, grace, grace_ms, keep)
+
+    @property
+    def open_ms(self) -> int:
+        return 2 * self.size_ms + self.grace_ms + 1
 
     @property
     def longest_grace_ms(self) -> int:

@@ -1,10 +1,8 @@
 """Sinks, which write rows to a fixed topic or to a topic computed for each record."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -15,14 +13,12 @@ from streamlog.streams.rows.topology import VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import computed, filled, kept
 from streamlog.streams.steps.output_check import OutputCheck
 from streamlog.streams.tasks.task import written
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
-
-    ConvertKey = Callable[[bytes], bytes | None]
-    Write = Callable[[Task, OutputCheck, RowBatch], None]
-    CheckOf = Callable[[Any], OutputCheck]
-    """Returns the checks of a topic, given as a name or a handle."""
+type ConvertKey = Callable[[bytes], bytes | None]
+type Write = Callable[[Task, OutputCheck, RowBatch], None]
+type CheckOf = Callable[[Any], OutputCheck]
+"""Returns the checks of a topic, given as a name or a handle."""
 
 
 def sink(

@@ -1,8 +1,6 @@
 """Sources: the steps that turn input records into rows. Values are decoded only if a later step needs them."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -11,9 +9,7 @@ from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Format, uses_registry
 from streamlog.streams.rows.topology import FIELD, VALUES, Node, Operate, SourceNode, handed_on
 from streamlog.streams.steps.evaluation import filled, kept
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 _CONDITIONS: Final = ("filter", "split")
 

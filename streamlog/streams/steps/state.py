@@ -13,10 +13,8 @@ the successful calls since then are repeated.
 Invariant: the result of a batch is the same as if the failed calls had never been made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 from streamlog.config.durations import duration_ms
 from streamlog.streams.rows.aliases import SuggestsNames
@@ -24,15 +22,12 @@ from streamlog.streams.rows.copies import copied, is_equal
 from streamlog.streams.rows.type_tags import IMMUTABLE, is_builtin
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.keys import written_key
+lazy from streamlog.streams.tasks.store import Store
 
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.store import Store
-
-T = TypeVar("T")
-Call = tuple[int, int, Value]
+type Call = tuple[int, int, Value]
 """The stream time of a call, its index in the batch, and its input."""
 
-_MISSING: Final = object()
+_MISSING = sentinel("_MISSING")
 SWEEP_CHANGES_MIN: Final = 10_000
 """Expired entries are deleted after this many changes, or half as many as the store has entries if that is more."""
 SHARED_READS: Final = 16
@@ -206,7 +201,7 @@ class State(SuggestsNames):
 
     # -- for the operators ------------------------------------------------------------------------------------
 
-    def _apply(
+    def _apply[T](
         self,
         calls: Iterable[Call],
         call: Callable[[int, Any], list[T]],
@@ -279,7 +274,7 @@ class State(SuggestsNames):
             return key in self._huge
         return len(self._store.format.encode_one(entry) or b"") > SHARED_BYTES
 
-    def _repeat(
+    def _repeat[T](
         self, log: list[Call], call: Callable[[int, Any], list[T]], fail: Callable[[int, Exception], None]
     ) -> list[T]:
         """Return to the savepoint and repeat the calls since then. Nothing is shared afterwards."""

@@ -7,9 +7,7 @@ The windows that close in a batch follow from the stream time before and after i
 the batch, so a restart neither repeats nor loses a result.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -21,14 +19,12 @@ from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import Store, windowed_keys
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task_time import IdleCloseRule
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.windows import Windows
+lazy from streamlog.streams.steps.aggregates import Aggregates
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.tasks.task import Task
-
-Closed = tuple[list[Any], list[Value], list[int]]
+type Closed = tuple[list[Any], list[Value], list[int]]
 """The keys, values and timestamps of closed windows."""
 
 

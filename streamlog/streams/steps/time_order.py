@@ -7,12 +7,10 @@
 Rows with equal timestamps keep their order. Headers are not kept.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -22,11 +20,9 @@ from streamlog.streams.rows.topology import Node
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, add_step
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
-
-Waiting = tuple[int, bytes, Value]
+type Waiting = tuple[int, bytes, Value]
 """A row's timestamp, group and value."""
 BLOCK_ROWS: Final = 200
 _RELEASED: Final = b"released"

@@ -5,11 +5,9 @@ all rows are stored, because any of them can move up when another is updated or 
 by key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain, compress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -22,9 +20,7 @@ from streamlog.streams.rows.typedefs import AggregateState, Value
 from streamlog.streams.steps.group_rows import GroupInput, SortedStep
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import Lifetime, Updates, UpdatingStep, add_step
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 ROW_NUMBER, RANK, DENSE_RANK = "ROW_NUMBER", "RANK", "DENSE_RANK"
 _pack: Final = msgspec.msgpack.Encoder().encode

@@ -1,11 +1,8 @@
 """Type aliases for the streams and tables that steps take and return."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.typedefs import Value
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
+lazy from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.stream import Stream
+lazy from streamlog.streams.table import Table
 
 type AnyStream = Stream[Value, Value]
 """A stream with keys and values of any type."""

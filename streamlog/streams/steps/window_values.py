@@ -3,10 +3,6 @@
 /cart@60000: 3  -->  /cart: WindowValue(start_ms=60000, end_ms=120000, value=3)
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
@@ -14,10 +10,8 @@ from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.rows.windows import Windows, WindowValue
 from streamlog.streams.steps.typedefs import AnyTable
 from streamlog.streams.tasks.store import WINDOW_MARK
-
-if TYPE_CHECKING:
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.stream import Stream
+lazy from streamlog.streams.tasks.task import Task
 
 
 def window_values(table: AnyTable) -> Stream[Value, WindowValue]:

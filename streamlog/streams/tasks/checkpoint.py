@@ -8,22 +8,24 @@ A checkpoint holds only committed state. One is written when the log has grown b
 has entries, and at the end of a run. Checkpoints are a cache: without one a start only takes longer, so a
 failure to write one is not an error.
 
+The checkpoint of a clean stop refers to the store's old windows instead of copying them (see `archive_files.py`), so
+neither the stop nor the next start depends on their number. It can be loaded once.
+
 Invariants:
  1. A checkpoint is used only for the log that it was made from, identified by the topic ID, and only if the log
     reaches its offset.
- 2. An old checkpoint is not used, because compaction may have removed the tombstones of keys that it still
-    contains (`delete.retention.ms`).
+ 2. A checkpoint is not used if its log may have lost the tombstones of keys that it still contains.
 """
-
-from __future__ import annotations
 
 from functools import partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.internals import runtime_of
 from streamlog.client.services.record_sizes import size_limit
 from streamlog.errors import (
@@ -37,18 +39,16 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.records import ChangelogRecords
+from streamlog.streams.tasks.archive_files import ArchiveFile, application_file, temporary_file
 from streamlog.streams.tasks.large_values import LargeValues
+from streamlog.streams.tasks.store import SavedArchive, Store
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime, trusted_times
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.state_store import StateStore
-    from streamlog.columns import Columns
-    from streamlog.streams.program import Program
-    from streamlog.streams.rows.formats import Bytes
-    from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.state_store import StateStore
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.rows.formats import Bytes
+lazy from streamlog.streams.rows.topology import StoreSpec
 
 BLOCK_RECORDS: Final = 1_000
 LEAST_RECORDS: Final = 1_000
@@ -56,7 +56,7 @@ LEAST_RECORDS: Final = 1_000
 TRIMS_PER_RETENTION: Final = 8
 """The changelog of a windowed store is trimmed about this many times per retention period."""
 RENEWED_MS: Final = 6 * 3_600_000
-"""A checkpoint is rewritten at this age even if nothing has changed. Tombstones are kept for a day."""
+"""A checkpoint is rewritten at this age even if nothing has changed, because on Kafka an old one is not used."""
 PROCESSES_MAX: Final = 64
 
 
@@ -78,6 +78,10 @@ class CheckpointHeader(msgspec.Struct, frozen=True, array_like=True):
     """See `LargeValues.live`."""
     future_ms: int = -1
     """See `StreamTime.future_ms`."""
+    archives: list[SavedArchive] = []
+    """The old windows that the blocks leave out."""
+    token: int = 0
+    """The token with which those were sealed."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -210,7 +214,20 @@ class Checkpoints:
         self._program, self._cluster = program, cluster
         self._clock = runtime_of(cluster).clock
         self._opened: StateStore | None = None
+        self._number = 0
+        """The number of the state store, which each process of the application has of its own."""
+        self._archive_file: ArchiveFile | None = None
         self._is_off = is_off
+
+    def archive_file(self) -> ArchiveFile:
+        """Return the file for the old windows of this run's stores."""
+        if self._archive_file is None:
+            name, state_dir = self._program.name, self._program.options.state_dir
+            if self._open() is None:
+                self._archive_file = temporary_file(self._cluster, state_dir)
+            else:
+                self._archive_file = application_file(self._cluster, name, self._number, state_dir)
+        return self._archive_file
 
     def load(self, fold: LoggedStore, first_offset: int, end_offset: int) -> int:
         """Fill a store from its checkpoint, if there is one, and return the offset to read its log from."""
@@ -220,7 +237,11 @@ class Checkpoints:
         prefix = _prefix(fold)
         found = opened.get(prefix + _number(0))
         head = None if found is None else _head(found)
-        if head is None or not self._is_of_log(head, fold, end_offset) or not self._is_recent(head, fold):
+        if head is None or not self._is_of_log(head, fold, end_offset):
+            return first_offset
+        if self._may_lack_tombstones(head, fold, first_offset, end_offset):
+            return first_offset
+        if head.archives and not self._adopt_archives(fold.store, head):
             return first_offset
         for _, block in opened.items(prefix + _number(1), prefix + _number(head.blocks + 1)):
             keys, values, timestamps, start_ms = _block(block)
@@ -237,22 +258,54 @@ class Checkpoints:
                 times = [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps
                 fold.apply(keys, values, times)
         fold.resume(head)
-        return max(first_offset, head.next_offset)
+        if head.archives:
+            opened.delete_range(prefix, prefix + _number(head.blocks + 1))
+            fold.made_ms = 0  # there is no checkpoint to renew
+        return head.next_offset
+
+    def _adopt_archives(self, store: Store, head: CheckpointHeader) -> bool:
+        """Give a store the old windows of its checkpoint. Return False if they have changed or are unavailable."""
+        numbers = [archive.number for archive in head.archives]
+        leases = self.archive_file().unseal(head.token, numbers) if store.has_archive else None
+        for archive, lease in zip(head.archives, leases or (), strict=False):
+            store.adopt_archive(archive, lease)
+        return leases is not None
 
     def _is_of_log(self, head: CheckpointHeader, fold: LoggedStore, end_offset: int) -> bool:
         return (
             head.topic_id == self._topic_id(fold)
-            and head.format == fold.spec.format.name
+            and head.format == _format(fold, head.archives)
             and head.next_offset <= end_offset
         )
 
-    def _is_recent(self, head: CheckpointHeader, fold: LoggedStore) -> bool:
-        return self._clock.wall_ms() - head.made_ms <= self._tombstone_retention_ms(fold) // 2
+    def _may_lack_tombstones(
+        self, head: CheckpointHeader, fold: LoggedStore, first_offset: int, end_offset: int
+    ) -> bool:
+        if head.next_offset < first_offset:
+            return True  # retention removes tombstones too
+        unread = fold.place.partition, range(head.next_offset, end_offset)
+        return LogFollower(self._cluster, fold.place.topic).may_lack_tombstones([unread], head.made_ms)
 
     def finish(self, folds: Sequence[LoggedStore]) -> None:
         """Save the stores at a clean stop."""
+        file = self._archive_file
+        if file is None or file.location is None:
+            for fold in folds:
+                self.save(fold)
+            return
+        token = runtime_of(self._cluster).random.getrandbits(63)
+        numbers: list[int] = []
         for fold in folds:
-            self.save(fold)
+            is_worth_it = isinstance(fold.store, Store) and is_long(fold.next_offset)
+            if archives := fold.store.saved_archives(file) if is_worth_it else []:
+                self._write(fold, archives, token)
+                numbers += (archive.number for archive in archives)
+            else:
+                self.save(fold)
+        try:
+            file.seal(token, numbers)
+        except StorageError as error:
+            self._give_up(error)
 
     def keep_up(self, fold: LoggedStore) -> None:
         """Write a checkpoint if the log has grown by the size of the store, or if the last one is old."""
@@ -262,10 +315,11 @@ class Checkpoints:
 
     def save(self, fold: LoggedStore) -> None:
         """Write a checkpoint, unless the last one is almost up to date or it would only copy the log."""
-        if not getattr(fold.store, "needs_checkpoints", True):
-            return
-        opened = self._open() if is_long(fold.grown) or self._is_old(fold) else None
-        if opened is None:
+        if getattr(fold.store, "needs_checkpoints", True) and (is_long(fold.grown) or self._is_old(fold)):
+            self._write(fold, [], 0)
+
+    def _write(self, fold: LoggedStore, archives: list[SavedArchive], token: int) -> None:
+        if (opened := self._open()) is None:
             return
         fold.grown, fold.made_ms = 0, self._clock.wall_ms()
         prefix = _prefix(fold)
@@ -273,7 +327,7 @@ class Checkpoints:
             before = opened.get(prefix + _number(0))
             old_blocks = 0 if before is None else _head(before).blocks
             stale = [prefix + _number(number) for number in range(1, old_blocks + 1)]
-            opened.write(self._records(fold, prefix), stale)
+            opened.write(self._records(fold, prefix, archives, token), stale)
         except (StorageError, SerializationError) as error:  # a table's rows need not be storable
             self._give_up(error)
 
@@ -284,15 +338,23 @@ class Checkpoints:
             opened.clear()
 
     def close(self) -> None:
-        opened, self._opened = self._opened, None
+        opened, self._opened, self._archive_file = self._opened, None, None
         if opened is not None:
             opened.close()
 
-    def _records(self, fold: LoggedStore, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        number = 0
-        for number, change in enumerate(fold.store.records(BLOCK_RECORDS), 1):
+    def _records(
+        self, fold: LoggedStore, prefix: bytes, archives: list[SavedArchive], token: int
+    ) -> Iterator[tuple[bytes, bytes]]:
+        number, store = 0, fold.store
+        changes = (
+            store.records(BLOCK_RECORDS, with_archive=False) if archives else store.records(BLOCK_RECORDS)
+        )
+        for number, change in enumerate(changes, 1):
             yield prefix + _number(number), _encode(change)
-        yield prefix + _number(0), _encode(self._header(fold, number))
+        head = replace(
+            self._header(fold, number), format=_format(fold, archives), archives=archives, token=token
+        )
+        yield prefix + _number(0), _encode(head)
 
     def _header(self, fold: LoggedStore, blocks: int) -> CheckpointHeader:
         return CheckpointHeader(
@@ -310,9 +372,6 @@ class Checkpoints:
     def _is_old(self, fold: LoggedStore) -> bool:
         return 0 < fold.made_ms < self._clock.wall_ms() - RENEWED_MS
 
-    def _tombstone_retention_ms(self, fold: LoggedStore) -> int:
-        return int(readable_config(self._cluster, fold.place.topic).get("delete.retention.ms", -1))
-
     def _topic_id(self, fold: LoggedStore) -> str:
         return self._cluster.topic(fold.place.topic).topic_id
 
@@ -326,6 +385,7 @@ class Checkpoints:
                 self._opened = self._cluster.state_store(
                     f"{name}@{number}" if number else name, self._program.options.state_dir
                 )
+                self._number = number
             except ClusterLockedError as error:
                 if number == PROCESSES_MAX - 1:
                     self._give_up(error)
@@ -354,6 +414,11 @@ def has_checkpoints(store: StateStore) -> bool:
         return key.endswith(_number(0)) and _head(value) is not None
     except msgspec.DecodeError:
         return False
+
+
+def _format(fold: LoggedStore, archives: list[SavedArchive]) -> str:
+    """Return the `format` of a checkpoint. An earlier release must not take one without old windows for complete."""
+    return fold.spec.format.name + (", sealed" if archives else "")
 
 
 def _prefix(fold: LoggedStore) -> bytes:

@@ -1,7 +1,5 @@
 """Track the stream time until which each item of a store is needed, and find the items that have expired."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import heappop, heappush
 from typing import Final

@@ -13,19 +13,16 @@ Invariant: only the thread that writes to a store changes its cache. Otherwise a
 was replaced while it was reading.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import count, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from hashlib import sha256
 
 from streamlog.errors import ClosedError, DeserializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.typedefs import Value
-
-if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.client.state_store import StateStore
+lazy from streamlog.streams.rows.formats import Format
 
 CACHED_MAX: Final = 100_000
 """The number of values of one store, over all of its windows, that stay in memory."""
@@ -185,8 +182,6 @@ class DiskEntries(Mapping[bytes, Any]):
     def _index_key(self, key: bytes) -> bytes:
         if len(key) <= KEY_BYTES_MAX:
             return self._section + b"k" + key
-        from hashlib import sha256
-
         return self._section + b"h" + sha256(key).digest()
 
     def _read(self, index_key: bytes) -> tuple[bytes | None, Any]:

@@ -7,13 +7,11 @@ Invariant: a file keeps its contents for the next run only if it has a summary (
 the last write of a clean stop, and deleting it is the first write of the next run.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakKeyDictionary, ref
 
 import msgspec
@@ -22,11 +20,10 @@ from streamlog.client.services.internals import admin_of
 from streamlog.client.state_store import StateStore, delete_store, file_name
 from streamlog.errors import ClusterLockedError, ConfigError, StorageError, UnsupportedOperationError
 from streamlog.runtime.hooks import forks
+from streamlog.streams.tasks.archive_files import WINDOWS
 from streamlog.streams.tasks.disk import DiskRegion
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.running.runnable import RunnableProgram
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.running.runnable import RunnableProgram
 
 REPLICAS: Final = "~replicas"
 """The suffix of the application name for the files of readers, which must not replace those of a stopped run."""
@@ -138,14 +135,14 @@ class Disks:
 
 
 def delete_unused_files(program: RunnableProgram, cluster: Cluster) -> None:
-    """Delete the disk stores of an application's stopped runs and readers."""
+    """Delete the disk stores and old windows of an application's stopped runs and readers."""
     with suppress(ConfigError, UnsupportedOperationError):  # the cluster has no local directory
-        for name in (program.name, program.name + REPLICAS):
+        for name in (program.name, program.name + REPLICAS, program.name + WINDOWS):
             Disks(cluster, name, program.options.state_dir).delete_unused()
 
 
 def is_disk_store(name: str, store: StateStore) -> bool:
-    """Return whether a state store has both the name and the keys of an application's disk store."""
+    """Return whether a state store has both the name and the keys of an application's disk store or old windows."""
     key, _ = next(store.items(), (b"", b""))
     return (
         name.rpartition("~")[2].isdecimal()

@@ -1,7 +1,7 @@
 """Reuse disk stores after a clean stop, so that the time to start does not depend on their size.
 
 A saved store is a checkpoint that needs no loading: it resumes at its offset, under the rules of `checkpoint.py`.
-Its age does not matter if its changelog has had no records since. In addition:
+It cannot lack a tombstone if its changelog has had no records since. In addition:
 
  1. Each stop writes a random token to the file and to the application's stores topic, and the two must be equal.
     Topic IDs and offsets do not show that a cluster was restored from a backup and then got other records.
@@ -12,10 +12,8 @@ Its age does not matter if its changelog has had no records since. In addition:
 Not implemented: the buffers of stream-stream joins are always rebuilt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -25,12 +23,10 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.streams.tasks.checkpoint import CheckpointHeader, Checkpoints, LoggedStore, is_long
 from streamlog.streams.tasks.store import StoreLayout
 from streamlog.streams.tasks.store_signatures import meanings_of, note_meanings, stored_entries
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
-    from streamlog.streams.tasks.disk import DiskRegion
-    from streamlog.streams.tasks.disk_files import Disks
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.tasks.disk_files import Disks
 
 _BUILT_IN_FORMATS: Final = ("bytes", "str", "json", "msgpack", "int64")
 
@@ -67,7 +63,9 @@ class DiskCheckpoints(Checkpoints):
                 is_long(end_offset - first_offset)
                 and saved.signature == self._signature(fold)
                 and self._is_of_log(saved.head, fold, end_offset)
-                and (is_unchanged or self._is_recent(saved.head, fold))
+                and (
+                    is_unchanged or not self._may_lack_tombstones(saved.head, fold, first_offset, end_offset)
+                )
                 and fold.store.adopt(region, saved.layout)
             ):
                 fold.resume(saved.head)

@@ -1,7 +1,5 @@
 """Find the keys of a store that have expired entries, without scanning the other keys."""
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import Final
 

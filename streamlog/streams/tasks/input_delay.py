@@ -1,7 +1,5 @@
 """Holds new input records back, so that earlier records in other partitions have time to arrive."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from streamlog.record import TopicPartition

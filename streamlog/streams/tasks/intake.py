@@ -9,24 +9,20 @@ keep their position in their partition.
 Invariant: the order does not depend on how many records are read or taken at a time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, cycle, pairwise, repeat
 from operator import sub
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.stream_time import UNLIMITED, trusted_times
+lazy from streamlog.streams.rows.event_time import EventTimes
 
-if TYPE_CHECKING:
-    from streamlog.streams.rows.event_time import EventTimes
-
-Frontier = tuple[int, int]
+type Frontier = tuple[int, int]
 """A time and a topic's rank. Records that are not available yet may be ordered anywhere after this point."""
 
 
@@ -44,7 +40,7 @@ class TakenRecords(NamedTuple):
     columns: Columns
     order: Sequence[int]
     newest_ms: int
-    event_times: EventTimes | None = None
+    event_times: "EventTimes | None" = None
     trusted_ms: int | None = None
 
 

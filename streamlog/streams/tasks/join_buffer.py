@@ -11,8 +11,6 @@ Invariant: a block that settles a record expires no earlier than the block that 
 could make the record unmatched again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,7 +18,7 @@ from copy import copy
 from heapq import heappop, heappush
 from itertools import compress, count, filterfalse, islice, repeat
 from operator import attrgetter, not_
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -30,9 +28,7 @@ from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.stream_time import StreamTime
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.tasks.disk import DiskRegion
 
 LEFT, RIGHT = 0, 1
 BLOCK_RECORDS: Final = 1_000

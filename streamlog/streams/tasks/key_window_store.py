@@ -12,12 +12,10 @@ orders the entries of each key by time. The cost of a record therefore does not 
 Expired entries get no tombstones, because the changelog is trimmed by stream time (see `purge.py`).
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.serde import Serde
 from streamlog.runtime import new_reentrant_lock
@@ -27,17 +25,15 @@ from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.expiry import ExpiryIndex
 from streamlog.streams.tasks.store import Store, StoreLayout
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.tasks.disk import DiskRegion
 
 ENTRY_MARK: Final = b"\xff\x00\xfe@"
 """Separates a record's key from the times of an entry. It cannot occur in UTF-8."""
 _ENTRY_KEY: Final = re.compile(b"(.*)" + re.escape(ENTRY_MARK) + rb"(\d+)-(\d+)", re.DOTALL)
 
 Entry = list[Any]
-Slot = tuple[int, int, bytes]
+type Slot = tuple[int, int, bytes]
 """An entry in the index: its last timestamp, its first timestamp and its changelog key."""
 
 

@@ -13,8 +13,6 @@ Invariants:
     after it is written. So a complete value exists at every point, even without transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final

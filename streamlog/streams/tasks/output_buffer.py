@@ -1,15 +1,11 @@
 """Combines the output of a batch's chunks and tasks, because each call of the producer syncs the disk."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.records import OutputRecords
-
-if TYPE_CHECKING:
-    from streamlog.record import Headers
+lazy from streamlog.record import Headers
 
 SEND_RECORDS: Final = 10_000
 """The size from which records are sent without waiting for more, while they still fit into the CPU cache."""

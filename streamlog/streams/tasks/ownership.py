@@ -12,8 +12,6 @@ a branch are therefore the same whether or not its input is shared.
 Values that are always shared, such as the rows of a table in a join, are copied by the steps themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from streamlog.streams.rows.topology import Node, RepartitionNode, Subtopology

@@ -11,8 +11,6 @@ Format 1 stored only the highest record
 timestamp, as a decimal number.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from binascii import a2b_base64, b2a_base64

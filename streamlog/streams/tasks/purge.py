@@ -7,19 +7,14 @@ Other changelogs are only compacted. No internal topic has a retention time, bec
 processing old records.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable, Mapping
 
 from streamlog.errors import AuthorizationError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.tasks.checkpoint import LoggedStore
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.tasks.checkpoint import LoggedStore
 
 EVERY_MS: Final = 30_000
 """The interval between deletions, like Kafka Streams' repartition.purge.interval.ms."""

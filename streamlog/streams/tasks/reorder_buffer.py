@@ -9,8 +9,6 @@ sorts no later than `(time, offset)`. More than one entry is needed only after r
 already passed.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import repeat

@@ -9,29 +9,25 @@ summary that remains tells up to which time rows are missing.
 The store is a cache that deployments ignore. If it does not match its table, it starts again from the table's time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import itemgetter, lt
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.tasks.stream_time import StreamTime
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.rows.formats import Bytes, Format
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.rows.formats import Bytes, Format
 
 KEEP_MS: Final = 86_400_000
 STORE_PREFIX: Final = "versions."
 """The start of the store's name, before that of its table's store."""
 _KEY: Final = b"versions"
-OldRow = tuple[int, int, bytes | None]
+type OldRow = tuple[int, int, bytes | None]
 """The time of a row, the time of the change that replaced it, and its encoded value, which is None for a deletion."""
 _time: Final = itemgetter(0)
 

@@ -1,10 +1,7 @@
 """Note the branch of each record that fails, and keep its resent copy out of the other branches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -12,13 +9,11 @@ from streamlog.errors import IllegalStateError
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.branches import Branch, Branches, Delivery
 from streamlog.streams.rows.topology import Node, Subtopology
+lazy from streamlog.client.groups.resent_copies import Failure
+lazy from streamlog.streams.rows.error_policy import Faults
+lazy from streamlog.streams.tasks.intake import TakenRecords
 
-if TYPE_CHECKING:
-    from streamlog.client.groups.resent_copies import Failure
-    from streamlog.streams.rows.error_policy import Faults
-    from streamlog.streams.tasks.intake import TakenRecords
-
-Bypasses = dict[tuple[Node | None, Node], set[int]]
+type Bypasses = dict[tuple[Node | None, Node], set[int]]
 """For a connection between two steps, the positions in a batch of the records that must not take it."""
 
 

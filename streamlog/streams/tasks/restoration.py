@@ -1,11 +1,9 @@
 """Restore a task's stores from their checkpoints and logs, up to the last committed record."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from itertools import compress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.consuming.consumer import Consumer, keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
@@ -19,16 +17,13 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
 from streamlog.streams.tasks.replaced_rows import ReplacedRows
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.program import Program
+lazy from streamlog.streams.tasks.store import Store
+lazy from streamlog.streams.tasks.task import Task
 
 LOOK_MS: Final = 10
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.columns import Columns
-    from streamlog.streams.program import Program
-    from streamlog.streams.tasks.store import Store
-    from streamlog.streams.tasks.task import Task
 
 
 def restore(

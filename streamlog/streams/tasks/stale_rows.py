@@ -4,8 +4,6 @@ A filter or join emits nothing for a change if neither the old nor the new row h
 output was written by the same steps. `deployment/outdated_outputs.py` finds the steps for which it was not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from streamlog.streams.rows.batch import RowBatch, joined

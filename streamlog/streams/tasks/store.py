@@ -17,13 +17,11 @@ Invariants:
  2. None is not a value. Putting None deletes the key and writes a tombstone.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice
 from operator import not_
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -34,11 +32,10 @@ from streamlog.streams.rows.records import ChangelogRecords
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
-from streamlog.streams.tasks.window_archive import ArchivedWindow, ArchiveFile, WindowArchive
+from streamlog.streams.tasks.window_archive import ArchivedWindow, WindowArchive
 from streamlog.values.calendars import DAY_MS
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.tasks.archive_files import ArchiveFile, Lease
+lazy from streamlog.streams.tasks.disk import DiskRegion
 
 WINDOW_MARK = b"@"
 MEMBER_MARK = b"\xff\x00\xfemember"
@@ -55,6 +52,16 @@ class StoreLayout(msgspec.Struct):
     """The start of each window or None, its section and its highest timestamp."""
     timestamps: tuple[bytes, int] | None
     members: StoreLayout | None
+
+
+class SavedArchive(msgspec.Struct, array_like=True):
+    """The old windows of a store or of its members, which a checkpoint leaves in their file."""
+
+    number: int
+    first_ms: int
+    last_ms: int
+    entries: int
+    is_of_members: bool
 
 
 def times_of(changes: Iterable[ChangelogRecords]) -> list[int]:
@@ -540,9 +547,37 @@ class Store(StreamTime):
         decoded = values if start_ms <= self._archived_ms else self.format.exact.decode(values)
         entries.put(own_keys, decoded, newest_ms, encoded=values)
 
-    def records(self, count: int) -> Iterator[ChangelogRecords]:
-        """Yield all committed entries for a checkpoint, at most `count` at a time."""
-        for window in self._archived(-UNLIMITED, UNLIMITED):
+    def saved_archives(self, file: ArchiveFile, is_of_members: bool = False) -> list[SavedArchive]:
+        """Describe the old windows that are in a file, for `adopt_archive`."""
+        saved = [] if self._members is None else self._members.saved_archives(file, True)
+        if (
+            (archive := self._archive) is not None
+            and archive.lease is not None
+            and archive.lease.file is file
+        ):
+            entries = self._window_entries - sum(map(len, self.windows.values()))
+            saved.append(
+                SavedArchive(
+                    archive.lease.number, archive.first_ms, self._archived_ms, entries, is_of_members
+                )
+            )
+        return saved
+
+    def adopt_archive(self, saved: SavedArchive, lease: Lease) -> None:
+        """Give an empty store its old windows."""
+        store = self.members if saved.is_of_members else self
+        assert store._archive is not None
+        store._archive.lease, store._archive.first_ms = lease, saved.first_ms
+        store._archived_ms, store._window_entries = saved.last_ms, saved.entries
+
+    @property
+    def has_archive(self) -> bool:
+        """Whether it moves old windows to an archive."""
+        return self._archive is not None
+
+    def records(self, count: int, with_archive: bool = True) -> Iterator[ChangelogRecords]:
+        """Yield the committed entries for a checkpoint, at most `count` at a time."""
+        for window in self._archived(-UNLIMITED, UNLIMITED) if with_archive else ():
             for keys, values in window.stored_parts(count):
                 yield ChangelogRecords(keys, values, window.newest_ms, window.start_ms)
         for start_ms, entries in [(None, self.entries), *self.windows.items()]:
@@ -550,7 +585,7 @@ class Store(StreamTime):
                 times = entries.newest_ms if self._timestamps is None else list(map(self.timestamp_of, keys))
                 yield ChangelogRecords(keys, self.format.exact.encode(values), times, start_ms)
         if self._members is not None:
-            yield from self._members.records(count)
+            yield from self._members.records(count, with_archive)
 
     def layout(self) -> StoreLayout:
         """Describe the committed entries of a disk store, for `adopt`."""

@@ -7,21 +7,17 @@ digests of their code. Keys that contain a colon are not store names; see `runni
 `deployment.manifest`.
 """
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Iterable, Mapping
+lazy from difflib import SequenceMatcher
 
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.services.internals import internal_producer
 from streamlog.errors import ClosedError, TopologyChangedError
 from streamlog.streams.rows.topology import THEN, changelog_topic, stores_topic
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.program import Program
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.streams.program import Program
 
 DECODER: Final = re.compile(rf"{THEN}batches\(([^→]*? of [\w.-]+)\)")
 """The step of a SQL query that decodes the columns in use."""
@@ -102,8 +98,6 @@ def unused(program: Program) -> list[str]:
 
 def difference(previous: str, current: str) -> str:
     """Describe the first edit that turns one signature into another."""
-    from difflib import SequenceMatcher
-
     old_steps, new_steps = (DECODER.sub("", text).split(THEN) for text in (previous, current))
     for edit, *bounds in SequenceMatcher(None, old_steps, new_steps, autojunk=False).get_opcodes():
         old, new = THEN.join(old_steps[slice(*bounds[:2])]), THEN.join(new_steps[slice(*bounds[2:])])

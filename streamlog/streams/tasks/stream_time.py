@@ -10,8 +10,6 @@ does not advance stream time.
 Invariant: stream time never decreases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final

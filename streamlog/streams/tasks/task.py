@@ -6,13 +6,11 @@ A batch has no other effects, and the engine commits both in one transaction. If
 discarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import groupby
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from streamlog._native import speedups
 from streamlog.record import TopicPartition
@@ -40,15 +38,12 @@ from streamlog.streams.tasks.store import Store, joined_changes
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
 from streamlog.streams.tasks.typedefs import AnyStore
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.tasks.archive_files import ArchiveFile
+lazy from streamlog.streams.tasks.checkpoint import LoggedStore
+lazy from streamlog.streams.tasks.disk import DiskRegion
+lazy from streamlog.streams.tasks.progress import TimeProgress
 
-if TYPE_CHECKING:
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.tasks.checkpoint import LoggedStore
-    from streamlog.streams.tasks.disk import DiskRegion
-    from streamlog.streams.tasks.progress import TimeProgress
-    from streamlog.streams.tasks.window_archive import ArchiveFile
-
-T = TypeVar("T")
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
 """Changes with fewer records are concatenated, which is faster than sending each one."""
@@ -119,6 +114,8 @@ class Task:
         contexts: The state that a step shares with the other tasks of the process. The step chooses its type.
         next_results: For each step that holds results back, functions that return when the next one is due, and
             how many there are.
+        totals: The aggregates without groups, until the process has first caught up with its input.
+        empty_totals: Those that get their row in the next batch; see `steps/empty_total.py`.
         last_order: The position of the current batch's last record.
     """
 
@@ -157,6 +154,8 @@ class Task:
         self.first_ms: int | None = None
         self.last_order = 0
         self.next_results: dict[Node, tuple[Callable[[], int | None], Callable[[], int]]] = {}
+        self.totals: set[Node] = set()
+        self.empty_totals: set[Node] = set()
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
         self._uses_clock = any(node.kind == CLOCK for node in plan.nodes)
@@ -460,9 +459,10 @@ class Task:
         self._run([number for number in range(len(results)) if number not in done], results)
 
     def is_due(self, wall_ms: int) -> bool:
-        """Return whether a timer or a watermark gives the task work, even without records."""
+        """Return whether a timer, a watermark or an empty total gives the task work, even without records."""
         due = [timer.is_due(wall_ms) for timer in self.timers]  # a timer starts when it is first checked
-        return True in due or self.time.is_due or any(timer.is_unsaved for timer in self.timers)
+        is_unsaved = any(timer.is_unsaved for timer in self.timers)
+        return True in due or self.time.is_due or is_unsaved or bool(self.empty_totals)
 
     def commit(self) -> None:
         self.sends, self.origin, self.committed_ms = [], BatchOrigin(()), self.stream_ms
@@ -471,6 +471,7 @@ class Task:
         for timer in self.timers:
             timer.commit()
         self.time.commit()
+        self.empty_totals.clear()
 
     def input_records(self, topic: str, order: Sequence[int]) -> OutputRecords:
         """Return copies for a topic of the input records at some positions of the batch."""
@@ -495,7 +496,7 @@ class Task:
         keys, values, timestamps, headers = map(list, zip(*records, strict=True))
         return OutputRecords(topic, keys, values, timestamps, None, headers if any(headers) else None)
 
-    def on_olds(self, compute: Callable[..., T], *arguments: Any) -> T:
+    def on_olds[T](self, compute: Callable[..., T], *arguments: Any) -> T:
         """Call a function that processes the replaced rows of a table.
 
         A row that fails again was skipped when it arrived, which is no fault of the record that replaces it.
@@ -509,6 +510,8 @@ class Task:
     def judge(self, place: int, error: Exception, step: object) -> None:
         """Apply the error policy to a row that a step failed on. Return only if the row is skipped."""
         if self._is_on_olds and not self.faults.stops(error):
+            return
+        if self.empty_totals:  # no record has failed, and the row of the first one may be valid
             return
         if not self.origin.has_records:  # a watermark released the row
             self.faults.judge_tick(self.partition, self.stream_ms, error, str(step))

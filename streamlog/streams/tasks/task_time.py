@@ -1,9 +1,7 @@
 """The stream times of one task: their watermarks, and the form in which they are committed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from streamlog.columns import Columns
 from streamlog.streams.rows.links import OutputClock
@@ -11,10 +9,8 @@ from streamlog.streams.rows.time_analysis import Lineage, Timing
 from streamlog.streams.tasks.progress import NEVER, SavedTime, TimeProgress
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.watermarks import Watermark, WatermarkInput, clock_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.records import OutputRecords
-    from streamlog.streams.rows.topology import Subtopology
+lazy from streamlog.streams.rows.records import OutputRecords
+lazy from streamlog.streams.rows.topology import Subtopology
 
 
 class IdleTimeouts(NamedTuple):

@@ -10,8 +10,6 @@ by at most that timeout. An input with a backlog is never skipped past its next 
 The channels of a topic that other applications write are derived in the same way, from their progress.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple

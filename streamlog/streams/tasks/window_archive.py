@@ -6,35 +6,22 @@
 A key's block is its CRC modulo the number of blocks, which doubles as the window grows. A late record therefore
 rewrites one small block. Each block repeats that number, so that a reader in another thread needs no lock.
 
-The file has no name, and is deleted when its last store is freed or the process ends. The changelog remains the
-source of truth.
+`archive_files.py` has the files. The changelog remains the source of truth.
 """
 
-from __future__ import annotations
-
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from itertools import count, islice
+from itertools import islice
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakValueDictionary, finalize
+from typing import Any, Final
 from zlib import crc32
 
 import msgspec
 
-from streamlog.client.services.internals import admin_of
-from streamlog.client.state_store import temporary_store
-from streamlog.errors import ConfigError, UnsupportedOperationError
-from streamlog.runtime import ThreadedRuntime
-from streamlog.runtime.hooks import forks
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import decoded_state
 from streamlog.streams.tasks.stream_time import UNLIMITED
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.tasks.archive_files import ArchiveFile, Lease
 
 BLOCK_ENTRIES: Final = 64
 Block = dict[bytes, bytes]
@@ -50,37 +37,14 @@ def _key(number: int, kind: bytes, start_ms: int, block: int) -> bytes:
     return _pack(number, kind, max(0, start_ms + _ZERO), block)
 
 
-class ArchiveFile:
-    """The file that the archives of one process share, because each file takes descriptors and address space."""
-
-    def __init__(self, directory: str | None) -> None:
-        self.store = temporary_store("windows", ThreadedRuntime(), directory)
-        self.numbers = count()
-        self.unused: deque[int] = deque()
-        """The archives that have been freed. A finalizer must not write, so the next flush deletes them."""
-        finalize(self, self.store.close).atexit = False
-
-
-_files: Final[WeakValueDictionary[str | None, ArchiveFile]] = WeakValueDictionary()
-forks.in_child(_files.clear)
-
-
-def archive_file(cluster: Cluster, state_dir: str | None) -> ArchiveFile:
-    """Return the file in `state_dir`, or else in the cluster's directory, or else in the temporary directory."""
-    directory = state_dir
-    with suppress(ConfigError, UnsupportedOperationError):  # the cluster is remote or read-only
-        directory = directory or admin_of(cluster).streams_path()
-    return _files.get(directory) or _files.setdefault(directory, ArchiveFile(directory))
-
-
 class WindowArchive:
     """The old windows of one store. Any thread may read them. Changes become visible with `flush`."""
 
     def __init__(self, format: Format, open_file: Callable[[], ArchiveFile]) -> None:
         self.format = format
         self._open_file = open_file
-        self._file: ArchiveFile | None = None
-        self._number = 0
+        self.lease: Lease | None = None
+        """Its place in the file, once it has been written."""
         self.first_ms = UNLIMITED
         """No window starts earlier."""
         self._puts: list[tuple[bytes, int, int, bytes]] = []
@@ -97,13 +61,13 @@ class WindowArchive:
             yield ArchivedWindow(self, int.from_bytes(key[9:17], "big") - _ZERO, *_decode_header(header))
 
     def get(self, kind: bytes, start_ms: int, block: int) -> bytes | None:
-        file = self._file
-        return None if file is None else file.store.get(_key(self._number, kind, start_ms, block))
+        lease = self.lease
+        return None if lease is None else lease.file.store.get(_key(lease.number, kind, start_ms, block))
 
     def items(self, kind: bytes, first_ms: int, last_ms: int) -> Iterator[tuple[bytes, bytes]]:
-        if self._file is not None and last_ms >= first_ms:
-            bounds = _key(self._number, kind, first_ms, 0), _key(self._number, kind, last_ms + 1, 0)
-            yield from self._file.store.items(*bounds)
+        if (lease := self.lease) is not None and last_ms >= first_ms:
+            bounds = _key(lease.number, kind, first_ms, 0), _key(lease.number, kind, last_ms + 1, 0)
+            yield from lease.file.store.items(*bounds)
 
     def put(self, kind: bytes, start_ms: int, block: int, value: object) -> None:
         self.first_ms = min(self.first_ms, start_ms)
@@ -122,26 +86,15 @@ class WindowArchive:
 
     def flush(self) -> None:
         """Write the changes of all windows at once."""
-        if self._puts and self._file is None:
-            file = self._open_file()
-            self._number, self._file = next(file.numbers), file
-            finalize(self, file.unused.append, self._number)
-        if self._file is None or not (self._puts or self._dropped):
+        if self._puts and self.lease is None:
+            self.lease = self._open_file().lease()
+        if self.lease is None or not (self._puts or self._dropped):
             return
-        store, number = self._file.store, self._number
+        store, number = self.lease.file.store, self.lease.number
         puts, dropped, self._puts, self._dropped = self._puts, self._dropped, [], []
         deletes = [key for ms in dropped for kind in (b"w", b"b") for key, _ in self.items(kind, ms, ms)]
         store.write([(_key(number, kind, ms, block), data) for kind, ms, block, data in puts], deletes)
-        for unused in _drained(self._file.unused):
-            store.delete_range(_key(unused, b"\0", 0, 0), _key(unused + 1, b"\0", 0, 0))
-
-
-def _drained(numbers: deque[int]) -> Iterator[int]:
-    try:
-        while True:
-            yield numbers.popleft()
-    except IndexError:  # other threads take from it too
-        return
+        self.lease.file.sweep()
 
 
 class ArchivedWindow(Mapping[bytes, Any]):

@@ -3,16 +3,13 @@
 That is the timestamp of its input record. A repartition topic has event times instead, so a header carries it there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.record import Headers
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Headers
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.tasks.task import Task
 
 WRITTEN: Final = "__streams.written"
 

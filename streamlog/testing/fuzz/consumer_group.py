@@ -7,9 +7,8 @@ A member reports its partitions to `OneOwner`, together with the time before whi
 remove it. The check thus depends on no coordinator's state, and holds across failovers.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import random
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.core.group.consumer_members import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH, PartitionId
@@ -20,12 +19,8 @@ from streamlog.errors import (
     UnknownMemberIdError,
 )
 from streamlog.testing.transaction_checkers import OneOwner
-
-if TYPE_CHECKING:
-    import random
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.testing.checks import Checks
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.testing.checks import Checks
 
 GROUP: Final = "consumer-protocol"
 TOPIC: Final = "orders"

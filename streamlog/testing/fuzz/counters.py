@@ -4,18 +4,14 @@ Each event is `[count, writer's attempt]`. Every key's counts must be 1, 2, 3 an
 append that had returned, and none that was rejected with a conflict. Other writers make `transfers` in a second store.
 """
 
-from __future__ import annotations
-
 import random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.errors import StreamlogError, VersionConflictError
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.transfers import Ledger
-
-if TYPE_CHECKING:
-    from streamlog.client.events.event_store import History
-    from streamlog.testing.fuzz.workload import Workload
+lazy from streamlog.client.events.event_store import History
+lazy from streamlog.testing.fuzz.workload import Workload
 
 KEYS: Final = ("a", "b", "c", "d", "e")
 WRITERS: Final = 3

@@ -14,19 +14,15 @@ the partition has an eligible leader replica that has not crashed. In the second
 the partition has a leader again. Otherwise, losing committed records would be expected behavior.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.services.internals import end_faults
 from streamlog.errors import StreamlogError
-
-if TYPE_CHECKING:
-    from streamlog.core.cluster.cluster_image import ClusterImage
-    from streamlog.testing.fuzz.workload import Workload
+lazy from streamlog.core.cluster.cluster_image import ClusterImage
+lazy from streamlog.testing.fuzz.workload import Workload
 
 KINDS: Final = (
     "crash", "lose unsynced", "stop", "pause", "partition", "drop", "delay", "full disk", "slow disk", "clock jump",

@@ -11,8 +11,6 @@ untested. A failing seed is minimized first, so its trace has only the clients a
 the failure.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import faulthandler

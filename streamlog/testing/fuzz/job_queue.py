@@ -4,23 +4,19 @@ A job's value is `<source>.<number>=<failures>`, where `failures` is the number 
 faults are active, consumers also reject jobs, outlast their locks and close without acknowledging.
 """
 
-from __future__ import annotations
-
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from datetime import UTC
+from typing import Any, Final
+lazy import random
 
 from streamlog.client.queues.share_group import schedule_untraced
 from streamlog.client.services.internals import internal_producer
+from streamlog.dates import datetime
 from streamlog.errors import InvalidRecordStateError, StreamlogError
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
 from streamlog.testing.records import read_records
 from streamlog.testing.simulation import report_violation
-
-if TYPE_CHECKING:
-    import random
-
-    from streamlog.client.queues.job import Job
-    from streamlog.testing.fuzz.workload import Workload
+lazy from streamlog.client.queues.job import Job
+lazy from streamlog.testing.fuzz.workload import Workload
 
 JOBS: Final = "jobs"
 DEAD_LETTERS: Final = "jobs.dead"

@@ -1,17 +1,13 @@
 """The random configuration of a simulation run: cluster size, cluster options and client timeouts."""
 
-from __future__ import annotations
-
 import random
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Iterator
 
 import msgspec
 
 from streamlog.broker.partitions import deletion
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class Options(msgspec.Struct, frozen=True):

@@ -10,12 +10,10 @@ Each copy identifies its source and its transaction: `<partition>.<offset>=<tran
 the complete output at the end.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.backends.local.transaction_manager import hold_offsets
 from streamlog.client.consuming.consumer import engine_of
@@ -28,9 +26,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.testing.transaction_checkers import ExactlyOnce
-
-if TYPE_CHECKING:
-    from streamlog.testing.fuzz.workload import Workload
+lazy from streamlog.testing.fuzz.workload import Workload
 
 GROUP: Final = "pipeline"
 COPIES: Final = "copies"

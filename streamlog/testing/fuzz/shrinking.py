@@ -5,8 +5,6 @@
 Source: Zeller and Hildebrandt, Simplifying and Isolating Failure-Inducing Input (delta debugging).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

@@ -4,20 +4,15 @@ Each event is `[cents, transfer's ID]`. The total never changes, and no balance 
 transfer is stored once, and one that was rejected with a conflict is not stored.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Mapping
 
 from streamlog.errors import VersionConflictError
 from streamlog.testing.checkers import InvariantViolatedError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 ACCOUNTS: Final = ("a", "b", "c")
 OPENING_CENTS: Final = 100

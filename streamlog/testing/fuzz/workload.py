@@ -10,12 +10,11 @@ its last events.
 Not implemented: compacted user topics, clients in other processes.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 import msgspec
 
@@ -31,12 +30,8 @@ from streamlog.testing.fuzz.job_queue import JobQueue
 from streamlog.testing.fuzz.options import Options, deleting, draw
 from streamlog.testing.fuzz.pipeline import Pipeline
 from streamlog.testing.simulation import Simulation
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
 
 SECONDS_MIN: Final = 60.0
 OPERATIONS_MIN: Final = 300

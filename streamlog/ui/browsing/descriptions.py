@@ -1,17 +1,13 @@
 """The descriptions of topics for the console, which needs one for each record that it shows."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.declarations.descriptions import description_of
 from streamlog.client.services.internals import component_of, runtime_of
 from streamlog.errors import StreamlogError
 from streamlog.values.descriptions import Description
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 CACHED_MS: Final = 2_000
 

@@ -1,13 +1,12 @@
 """Export records and SQL results as CSV or JSON Lines, piece by piece."""
 
-from __future__ import annotations
-
 import csv
 import io
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from tempfile import SpooledTemporaryFile
 
 import msgspec
 
@@ -16,9 +15,7 @@ from streamlog.files.column_types import types_of
 from streamlog.ui.browsing.scanning import Ranges, Scanner
 from streamlog.ui.browsing.values import Value, as_text, decode, decode_plain
 from streamlog.ui.formatting import timestamp
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 PIECE_CHARACTERS: Final = 64 * 1024
 COLUMNS: Final = ("partition", "offset", "timestamp", "key", "key_format", "value", "value_format", "headers")
@@ -71,8 +68,6 @@ def fields_as_csv(cluster: Cluster, scanner: Scanner, ranges: Ranges) -> Iterato
 
     A value that is not an object, or whose fields exceed `FIELDS_MAX`, is also written whole, as `rowvalue`.
     """
-    from tempfile import SpooledTemporaryFile
-
     names: dict[str, None] = {}
     own_count = 4
     with SpooledTemporaryFile(SPOOL_BYTES) as spool:

@@ -1,9 +1,7 @@
 """Count a topic's records over time from its time index, without reading them."""
 
-from __future__ import annotations
-
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -12,9 +10,7 @@ from streamlog.ui.browsing.scanning import Filter, Ranges, Scanner
 from streamlog.ui.browsing.search import search
 from streamlog.ui.charts import time_step
 from streamlog.ui.jobs import Job
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 BARS_MAX: Final = 120
 BARS_MIN: Final = 12

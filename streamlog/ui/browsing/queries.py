@@ -1,18 +1,14 @@
 """Run a SQL statement as a job, and keep a bounded part of its result."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.errors import ReadOnlyError, SqlError
 from streamlog.runtime import Runtime
 from streamlog.ui.jobs import Job
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 ROWS_MAX: Final = 10_000
 LIVE_ROWS_MAX: Final = 1_000

@@ -3,8 +3,6 @@
 Like SQL, a scan sees only committed records. A `WHERE` filter is evaluated by SQL itself.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from bisect import bisect_left
@@ -12,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -25,9 +23,7 @@ from streamlog.client.services.staleness import expect_deleted_records, reject_r
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.values.described_values import BINARY_FORMATS, readable
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 POLL_RECORDS_MAX: Final = 5_000
 SLICE_OFFSETS: Final = 50_000
@@ -41,9 +37,9 @@ _WHERE: Final = re.compile(r"\s*where\s+(.*)", re.IGNORECASE | re.DOTALL)
 _NEVER_ESCAPED: Final = re.compile(r"[\w .,:@-]*", re.ASCII)
 _ESCAPES: Final = re.compile(r"(?:\\u[0-9a-fA-F]{4})+|\\[\\/]")
 
-Ranges = Mapping[int, tuple[int, int]]
+type Ranges = Mapping[int, tuple[int, int]]
 """A start offset and an exclusive end offset for each partition."""
-Matches = dict[int, list[tuple[int, int]]]
+type Matches = dict[int, list[tuple[int, int]]]
 """The offset and timestamp of each matching record, by partition, in order of offsets."""
 
 

@@ -4,12 +4,10 @@ Matches from different partitions are merged by timestamp, and those of one part
 The ranges that remain after a page are its cursor, so paging neither skips nor repeats a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -22,9 +20,7 @@ from streamlog.ui.browsing.values import Cell, cell, decode, preview
 from streamlog.ui.formatting import visible
 from streamlog.ui.jobs import Job
 from streamlog.values.descriptions import type_name
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 PAGE_RECORDS: Final = 50
 FOLLOW_RECORDS: Final = 100
@@ -36,7 +32,7 @@ FIELDS_MAX: Final = 100
 _CELL_KINDS: Final = {"decimal": "number", **dict.fromkeys(("date", "time", "timestamp"), "time")}
 """The types of a class that JSON has as strings."""
 
-Position = tuple[int, int, int]
+type Position = tuple[int, int, int]
 """The timestamp, partition and offset of a match."""
 
 

@@ -1,24 +1,21 @@
 """Decode keys and values for display. No input makes these functions fail, and their output is bounded."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
-from datetime import date, time
+from datetime import time
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog import Record
+from streamlog.dates import date
 from streamlog.errors import StreamlogError
 from streamlog.ui.browsing.descriptions import recent_description
 from streamlog.ui.formatting import size, visible
 from streamlog.values.described_values import readable
 from streamlog.values.numbers import with_finite_numbers
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 PARSED_BYTES_MAX: Final = 2_000_000
 TEXT_CHARACTERS_MAX: Final = 20_000

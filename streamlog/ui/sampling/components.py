@@ -1,24 +1,18 @@
 """Sample the data flow, and the states of connectors, persistent queries and schema subjects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
-    from streamlog.client.cluster.flow import FlowEdge, FlowNode
-    from streamlog.connectors import ConnectorInfo
+lazy from streamlog import Cluster
+lazy from streamlog.client.cluster.flow import FlowEdge, FlowNode
+lazy from streamlog.connectors import ConnectorInfo
 
 TIMEOUT_SECONDS: Final = 2
-
-T = TypeVar("T")
 
 
 class QuerySample(msgspec.Struct, frozen=True):
@@ -33,11 +27,11 @@ class QuerySample(msgspec.Struct, frozen=True):
 class ComponentsSample(msgspec.Struct, frozen=True):
     """The flow graph and the components in it. `problems` has the reason for each part that is missing."""
 
-    nodes: dict[str, FlowNode] = {}
-    edges: tuple[FlowEdge, ...] = ()
-    readers: dict[str, FlowNode] = {}
+    nodes: "dict[str, FlowNode]" = {}
+    edges: "tuple[FlowEdge, ...]" = ()
+    readers: "dict[str, FlowNode]" = {}
     """The node that uses each consumer group."""
-    connectors: list[ConnectorInfo] = []
+    connectors: "list[ConnectorInfo]" = []
     queries: dict[str, QuerySample] = {}
     subjects: list[str] = []
     problems: dict[str, str] = {}
@@ -67,7 +61,7 @@ class ComponentsProbe(Probe[ComponentsSample]):
     def sample(self, now_ms: int) -> ComponentsSample:
         cluster, problems = self.cluster, {}
 
-        def attempt(part: str, read: Callable[[], T], default: T) -> T:
+        def attempt[T](part: str, read: Callable[[], T], default: T) -> T:
             try:
                 return read()
             except StreamlogError as error:

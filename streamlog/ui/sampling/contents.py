@@ -1,11 +1,9 @@
 """Sample what topics contain: the format of their newest record, and their pending dead letters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,9 +17,7 @@ from streamlog.ui.sampling.components import ComponentsProbe
 from streamlog.ui.sampling.partitions import PartitionsProbe, TopicSample
 from streamlog.ui.sampling.probe import Budget, Probe
 from streamlog.ui.sampling.queues import QueuesProbe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 FORMATS_MAX: Final = 50
 """The number of topics whose format one sample detects."""

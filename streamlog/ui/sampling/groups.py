@@ -1,9 +1,7 @@
 """Sample consumer groups: members, lag in records and in time, and whether the lag is shrinking."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -13,11 +11,9 @@ from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
-    from streamlog.client.cluster.partition_states import PartitionState
-    from streamlog.client.groups.consumer_group import GroupMember
+lazy from streamlog import Cluster
+lazy from streamlog.client.cluster.partition_states import PartitionState
+lazy from streamlog.client.groups.consumer_group import GroupMember
 
 COMMIT_SPAN_MS: Final = 10_000
 """The span over which consumption is averaged. It covers two automatic commits."""
@@ -58,7 +54,7 @@ class GroupSample(msgspec.Struct, frozen=True):
 
     name: str
     state: str | None = None
-    members: list[GroupMember] = []
+    members: "list[GroupMember]" = []
     partitions: list[PartitionLag] = []
     topics: dict[str, LagEstimate] = {}
     progress: LagEstimate = LagEstimate()

@@ -4,8 +4,6 @@ The last five minutes keep one frame a second, and the rest of the hour one ever
 computed from running totals when they are read, so dropping frames loses resolution but no records.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from bisect import bisect_left
@@ -18,7 +16,7 @@ RECENT_MS: Final = 300_000
 RECENT_STEP_MS: Final = 900
 OLD_STEP_MS: Final = 10_000
 
-Points = list[tuple[int, float | None]]
+type Points = list[tuple[int, float | None]]
 """Pairs of a time in milliseconds since the epoch and a value, which is None if it is unknown."""
 
 

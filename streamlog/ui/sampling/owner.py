@@ -1,19 +1,15 @@
 """Sample what only the process that runs the brokers knows: events and metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.errors import UnsupportedOperationError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
-    from streamlog.runtime.activity import Event
+lazy from streamlog import Cluster
+lazy from streamlog.runtime.activity import Event
 
 EVENTS_MAX: Final = 1_000
 SERIES_MAX: Final = 1_500
@@ -27,7 +23,7 @@ MAIN_ATTRIBUTES: Final = ("Value", "99thPercentile", "Count")
 class EventsSample(msgspec.Struct, frozen=True):
     """The recent events, oldest first, or the reason why they are unavailable."""
 
-    events: list[Event] = []
+    events: "list[Event]" = []
     unavailable: str | None = None
 
 

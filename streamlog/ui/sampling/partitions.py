@@ -1,11 +1,9 @@
 """Sample topics, partitions and brokers. Rates come from offset differences, so they work in every mode."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Hashable, Iterable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -15,11 +13,9 @@ from streamlog.client.services.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
-    from streamlog.backends.local.reader_cluster import ReaderCluster
-    from streamlog.client.cluster.partition_states import PartitionState
+lazy from streamlog import Cluster
+lazy from streamlog.backends.local.reader_cluster import ReaderCluster
+lazy from streamlog.client.cluster.partition_states import PartitionState
 
 OPTIONS_MS: Final = 60_000
 """The time for which a topic's `min.insync.replicas` is cached."""
@@ -31,7 +27,7 @@ class TopicSample(msgspec.Struct, frozen=True, gc=False):
     name: str
     topic_id: str
     """Empty in the samples of a Kafka cluster."""
-    partitions: tuple[PartitionState, ...]
+    partitions: "tuple[PartitionState, ...]"
     records: int | None
     size_bytes: int | None
     under_replicated: int

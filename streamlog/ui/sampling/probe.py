@@ -3,23 +3,17 @@
 Separate threads keep one unavailable part, such as a group coordinator, from hiding the state of the others.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final
 
 from streamlog.errors import StreamlogError
 from streamlog.runtime import ERROR, Logger, Runtime, Service, Waiter
 from streamlog.runtime.clock import thread_cpu_seconds
 from streamlog.ui.sampling.history import History
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 CPU_SHARE: Final = 0.022
 """The share of one core that all probes together may use. Waking threads adds a little."""
 STALLED_MS: Final = 10_000
-
-T = TypeVar("T")
 
 
 class Budget:
@@ -35,7 +29,7 @@ class Budget:
         return interval_ms
 
 
-class Probe(Generic[T]):
+class Probe[T]:
     """Samples repeatedly. `result` is the last sample, and is replaced but never modified."""
 
     name = ""

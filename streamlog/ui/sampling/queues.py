@@ -1,7 +1,5 @@
 """Sample the job queues."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from streamlog.client.cluster.queue_reports import QueueReport, queue_reports

@@ -1,8 +1,6 @@
 """The sampler, which runs all probes within one CPU budget."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.components import ComponentsProbe
@@ -12,9 +10,7 @@ from streamlog.ui.sampling.owner import EventsProbe, MetricsProbe
 from streamlog.ui.sampling.partitions import PartitionsProbe
 from streamlog.ui.sampling.probe import Budget, Probe
 from streamlog.ui.sampling.queues import QueuesProbe
-
-if TYPE_CHECKING:
-    from streamlog import Cluster
+lazy from streamlog import Cluster
 
 FIRST_SAMPLE_MS: Final = 5_000
 CHEAP_MS: Final = 8

@@ -5,6 +5,7 @@ const POLL_MS = 1000;
 const TOAST_MS = 6000;
 const DOUBLE_CLICK_MS = 600;
 const DOUBLE_CLICK_PIXELS = 8;
+const CARD_GAP_PIXELS = 12;
 const byId = (id) => document.getElementById(id);
 
 function element(name, text, className = "") {
@@ -54,15 +55,87 @@ function patch(old, fresh) {
   }
 }
 
+// -- Holding still. While the pointer is on the lists of a live page, an update must not move what the user aims at.
+
+let pointer;
+for (const type of ["pointerover", "pointermove"]) document.addEventListener(type, (event) => (pointer = event));
+document.documentElement.addEventListener("pointerleave", () => (pointer = null));
+
+function isAiming() {
+  if (!pointer || !document.querySelector("#live, #follow.active")) return false; // other pages only await a result
+  return [...document.querySelectorAll(".card:has(table), .card.list, .menu[open] .popup")].some((list) => {
+    const { left, right, top, bottom } = list.getBoundingClientRect();
+    const { clientX: x, clientY: y } = pointer;
+    return left <= x && x <= right && top - CARD_GAP_PIXELS <= y && y <= bottom + CARD_GAP_PIXELS;
+  });
+}
+
+// Describes everything that can be clicked, by what it acts on and by where it is.
+function targetsIn(root) {
+  const targets = [...root.querySelectorAll("a, button, summary, input, select, tr:has([data-row])")];
+  return targets.filter((target) => target.checkVisibility()).map((target) => {
+    const { x, y, width, height } = target.getBoundingClientRect();
+    const action = target.getAttribute("href") ?? target.getAttribute("value");
+    return [target.closest("[id]").id, target.nodeName, action, ...[x, y, width, height].map(Math.round)].join();
+  });
+}
+
+// Tries a change on an invisible copy of the page's content.
+function movesTargets(change) {
+  const main = byId("main");
+  const copy = main.cloneNode(true);
+  const width = `${main.getBoundingClientRect().width}px`;
+  Object.assign(copy.style, { position: "fixed", top: 0, left: 0, width, visibility: "hidden" });
+  document.body.append(copy);
+  const [before, height] = [targetsIn(copy), copy.offsetHeight];
+  change(copy);
+  const after = new Set(targetsIn(copy));
+  const scrollsBack = scrollY > 0 && copy.offsetHeight < Math.min(height, scrollY + innerHeight);
+  copy.remove();
+  return scrollsBack || before.some((target) => !after.has(target));
+}
+
+// Applies the whole update if that moves no target, and otherwise the parts of it that move none.
+function patchInPlace(main, fresh) {
+  if (!movesTargets((copy) => patch(copy, fresh.cloneNode(true)))) return patch(main, fresh);
+  [...main.children].forEach((part, index) => {
+    const update = part.id && [...fresh.children].find(({ id }) => id === part.id);
+    if (!update || part.isEqualNode(update)) return;
+    if (!movesTargets((copy) => patch(copy.children[index], update.cloneNode(true)))) patch(part, update);
+  });
+  byId("live")?.replaceChildren("Lists wait for the pointer to leave");
+  byId("live")?.classList.replace("good", "warn");
+}
+
+// Replaces an item that an action has removed by a faded copy of the same size, in which nothing can be clicked.
+function leaveGap(item) {
+  const gap = element("div", "", `${item.className} gap ${item.matches("tr") ? "cells" : ""}`);
+  for (const target of item.querySelectorAll("a, button")) {
+    const { width, height } = target.getBoundingClientRect();
+    const stub = element("span", target.matches("a") ? target.textContent : "", target.className);
+    if (target.matches("button")) Object.assign(stub.style, { display: "inline-flex", width: `${width}px`, height: `${height}px` });
+    target.replaceWith(stub);
+  }
+  gap.style.height = `${item.getBoundingClientRect().height}px`;
+  gap.append(...item.childNodes);
+  item.replaceWith(gap);
+}
+
+// -- Loading. `item` is the row or card whose button has led to a visit.
+
 let requests = 0;
-async function load(url, purpose) {
+async function load(url, purpose, item) {
   const number = ++requests;
   const response = await fetch(url, { headers: { "X-Console": purpose } });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (number !== requests) return; // the user has moved on
   if (!page.querySelector("nav")) throw new Error(page.querySelector("main")?.textContent);
   const focused = document.activeElement;
-  for (const part of ["nav", "main"]) patch(document.querySelector(part), page.querySelector(part));
+  const hasRemovedItem = item?.isConnected && !page.getElementById(item.id);
+  const holdsStill = (purpose === "poll" || hasRemovedItem) && isAiming();
+  if (holdsStill && hasRemovedItem) leaveGap(item);
+  patch(document.querySelector("nav"), page.querySelector("nav"));
+  (holdsStill ? patchInPlace : patch)(byId("main"), page.querySelector("main"));
   if (focused.isConnected && document.activeElement !== focused) focused.focus({ preventScroll: true });
   document.title = page.title;
   if (byId("outcome") && byId("outcome").dataset.run !== listedRun) listSources();
@@ -70,10 +143,10 @@ async function load(url, purpose) {
 }
 
 let isVisiting = false;
-async function visit(url, replace = false) {
+async function visit(url, replace = false, item = null) {
   isVisiting = true;
   try {
-    const page = await load(url, "visit");
+    const page = await load(url, "visit", item);
     if (!page) return;
     history[replace ? "replaceState" : "pushState"](null, "", url);
     closeMenus();
@@ -110,8 +183,12 @@ function closeMenus(except) {
   for (const menu of document.querySelectorAll(".menu[open]")) if (menu !== except) menu.open = false;
 }
 
-// An action can finish between the two clicks of a double click. The second one would then hit whatever has moved
-// under the pointer, such as the next job's Cancel button, so it is dropped. `detail` is 0 for the keyboard.
+document.addEventListener("toggle", ({ target }) => {
+  if (target.matches(".card .menu[open]")) target.querySelector(".popup").scrollIntoView({ block: "nearest" });
+}, { capture: true });
+
+// An action can finish between the two clicks of a double click. The second one would then hit whatever has taken
+// the button's place, such as Start after Crash, so it is dropped. `detail` is 0 for the keyboard.
 let actionClick;
 document.addEventListener("click", (event) => {
   if (!event.detail) return;
@@ -138,7 +215,7 @@ document.addEventListener("submit", async (event) => {
     const result = await response.json();
     if (result.error) toast(result.error, "bad");
     else if (new URL(result.location, location).pathname !== location.pathname) location.assign(result.location);
-    else await visit(result.location, !result.location.startsWith("/sql"));
+    else await visit(result.location, !result.location.startsWith("/sql"), form.closest("tr[id], [data-item]"));
   } catch {
     toast("The console did not accept the request. Reload the page to see whether it had any effect.", "bad");
   } finally {

@@ -1,10 +1,8 @@
 """Brokers: leaders, in-sync replicas, events, and fault injection with the equivalent Python."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from flask import Blueprint, Response
 from werkzeug.exceptions import BadRequest, Forbidden
@@ -29,9 +27,7 @@ from streamlog.ui.views.pages import (
     period,
     render,
 )
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.brokers import BrokerHandle
+lazy from streamlog.client.cluster.brokers import BrokerHandle
 
 EVENTS_SHOWN: Final = 30
 PARTITIONS_SHOWN: Final = 8

@@ -1,7 +1,5 @@
 """Connectors: their state and errors, and pausing, resuming and restarting them."""
 
-from __future__ import annotations
-
 from operator import itemgetter
 from typing import Any
 

@@ -1,10 +1,8 @@
 """The data flow: producers, connectors, topics, applications, queries and groups, with rates and lag."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from flask import Blueprint, Response, request
@@ -18,9 +16,7 @@ from streamlog.ui.sampling.components import ComponentsSample
 from streamlog.ui.sampling.sampler import Sampler
 from streamlog.ui.views import health
 from streamlog.ui.views.pages import Period, choice, current_site, page, period, render
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.flow import FlowEdge, FlowNode
+lazy from streamlog.client.cluster.flow import FlowEdge, FlowNode
 
 NODES_MAX: Final = 60
 NEIGHBORS_MAX: Final = 16

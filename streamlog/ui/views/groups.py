@@ -1,7 +1,5 @@
 """Consumer groups: their members, their lag over time, and resetting their offsets."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from flask import Blueprint, Response, request

@@ -1,10 +1,8 @@
 """Interpret the samples: what is wrong, how each reader is doing, and which events to mark on charts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import quote_plus
 
 import msgspec
@@ -15,10 +13,8 @@ from streamlog.ui.formatting import count_of, duration, listed, number, visible
 from streamlog.ui.sampling.groups import GroupSample, LagEstimate
 from streamlog.ui.sampling.partitions import ClusterSample
 from streamlog.ui.sampling.sampler import Sampler
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.queue_reports import QueueReport
-    from streamlog.runtime.activity import Event
+lazy from streamlog.client.cluster.queue_reports import QueueReport
+lazy from streamlog.runtime.activity import Event
 
 STATE_COLORS: Final = {
     **dict.fromkeys(("Keeping up", "Running", "Registered"), "good"),

@@ -1,7 +1,5 @@
 """Jump to a topic, group, queue, connector, application, query, subject or page by its name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Dead letters, grouped by error, and resending one, a group or all of them."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 from zlib import crc32
 

@@ -4,8 +4,6 @@ The URL holds all state. `cursor` has the ranges of offsets to search, which kee
 user inspects its records. `topic_id` identifies the topic that those offsets belong to.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Generator, Iterator
@@ -69,14 +67,27 @@ def _filter() -> Filter:
 
 
 def _statement(topic: str, filter: Filter, found: Found) -> str | None:
-    """Return a query with the filter's conditions, or None until a record shows how SQL spells the key."""
-    if filter.key is None:
-        condition = filter.where
-    elif found.key_condition is None:
+    """Return a query with the page's conditions, or None until a record shows how SQL spells the key."""
+    if filter.key is not None and found.key_condition is None:
         return None
-    else:  # The newline ends a comment in the user's condition.
-        condition = found.key_condition + f" AND (\n{filter.where}\n)" * bool(filter.where)
-    return f'SELECT * FROM "{topic}"' + f"\nWHERE {condition}" * bool(condition) + "\nLIMIT 100"
+    conditions = [found.key_condition] if filter.key is not None and found.key_condition else []
+    if partitions := _selected_partitions():
+        conditions.append(f"rowpartition IN ({', '.join(map(str, sorted(partitions)))})")
+    if filter.period:
+        since, until = filter.period
+        conditions += [f"rowtime >= {since}"] * (since > 0) + [f"rowtime < {until}"] * (until < math.inf)
+    if filter.where:  # The newline ends a comment in the user's condition.
+        conditions.append(f"(\n{filter.where}\n)" if conditions else filter.where)
+    where = f"\nWHERE {' AND '.join(conditions)}" * bool(conditions)
+    note = "\n-- The text filter is not included, because SQL has no search in whole records." * bool(
+        filter.text
+    )
+    return f'SELECT * FROM "{topic}"{where}\nLIMIT 100{note}'
+
+
+def _selected_partitions() -> set[int]:
+    """Return the partitions that the URL selects. An empty set stands for all."""
+    return {parse_integer("partition", text) for text in request.args.getlist("partition") if text}
 
 
 def _clipped(ranges: Ranges, bounds: Ranges) -> Ranges:
@@ -100,7 +111,7 @@ def _between(topic: str, ranges: Ranges, since: str, until: str) -> Ranges:
 
 def _committed(topic: TopicSample) -> Ranges:
     """Return the committed offsets in the partitions that the URL selects."""
-    wanted = {parse_integer("partition", text) for text in request.args.getlist("partition") if text}
+    wanted = _selected_partitions()
     if wanted and max(wanted) >= len(topic.partitions):
         raise BadRequest(f"Topic {topic.name} has no partition {max(wanted)}.")
     return {

@@ -1,7 +1,5 @@
 """All metrics of the process that runs the brokers, with a chart of any one of them."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The overview: what is wrong, throughput, lag, produce latency and replication."""
 
-from __future__ import annotations
-
 from heapq import nlargest
 from typing import Any, Final
 

@@ -1,10 +1,8 @@
 """Helpers for all views: routes with a `.json` form, URL parameters, paging, and the permissions of actions."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import wraps
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlencode
@@ -26,7 +24,7 @@ PAGE_ROWS: Final = 50
 PERIODS: Final = {"5m": ("5 min", 300_000), "15m": ("15 min", 900_000), "1h": ("1 h", 3_600_000)}
 INTEGER_MAX: Final = 2**63 - 1
 
-View = Callable[..., Any]
+type View = Callable[..., Any]
 _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).encode
 
 
@@ -212,10 +210,9 @@ def render(template: str, data: Mapping[str, Any], /, *, is_live: bool = True, *
         data = {**data, "sample_ages_ms": ages}
     if is_json():
         return json_response({**data, "form_token": form_token()})
-    done = request.args.get("done")
     frame = {
         "badges": badges(site.sampler),
-        "notice": next((notice.text for notice in site.notices.copy() if notice.id == done), None),
+        "notice": _take_notice(site),
         "is_live": is_live,
         "poll_url": None,
         "sample_ages_ms": {},
@@ -223,6 +220,16 @@ def render(template: str, data: Mapping[str, Any], /, *, is_live: bool = True, *
         "periods": PERIODS,
     }
     return Response(render_template(template, **{**frame, **data, **drawing}).encode(errors="replace"))
+
+
+def _take_notice(site: Site) -> str | None:
+    """Return the confirmation that the URL names, and remove it so that a reload does not repeat it."""
+    for notice in site.notices.copy():
+        if notice.id == request.args.get("done"):
+            with suppress(ValueError):  # another request was faster
+                site.notices.remove(notice)
+                return notice.text
+    return None
 
 
 def page(blueprint: Blueprint, rule: str, *, is_sampled: bool = True) -> Callable[[View], View]:

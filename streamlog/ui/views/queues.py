@@ -1,12 +1,11 @@
 """Job queues: the numbers of their jobs, and a page for each on which to list, retry, cancel and purge them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any, Final
 
 from flask import Blueprint, Response, request
+from msgspec.structs import replace
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import Cluster, QueuedJob, Record, ScheduledJob
@@ -82,6 +81,8 @@ def queue() -> Response:
     jobs: dict[str, list[dict[str, Any]]] = {state: [] for state in listings.STATES}
     pages = dict.fromkeys((*jobs, "failed", "scheduled"), (1, False))
     unknown_because: dict[str, str] = {}
+    if report.dead_letters is not None:  # A busy queue is sampled rarely.
+        report = replace(report, failed=failed_jobs.count_failed(cluster, report.queue))
     if report.failed and (topic := report.dead_letters) is not None:
         note_topics({topic: cluster.topic(topic).topic_id})
         for letter in _page_of(failed_jobs.failed_jobs(cluster, report.queue, topic), "failed", pages):

@@ -1,7 +1,5 @@
 """Single records: their details, their download, and the form that produces or edits one."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any, Final
@@ -14,9 +12,11 @@ from streamlog import Cluster, Record
 from streamlog.client.declarations.descriptions import declarations_of
 from streamlog.client.declarations.typed_input import TypedInput
 from streamlog.client.services.internals import internal_producer
+from streamlog.connectors.running.resending import resend_corrected
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
 from streamlog.ui.browsing import values
 from streamlog.ui.browsing.descriptions import recent_description
+from streamlog.ui.browsing.failures import failure_of
 from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
 from streamlog.ui.formatting import size, visible
 from streamlog.ui.sampling.contents import traceback_of
@@ -135,6 +135,7 @@ def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
         "header_count": len(record.headers),
         "traceback": traceback_of(record),
         "committed_by": committed,
+        "failure": failure_of(site.sampler.queues, record),
     }
 
 
@@ -181,8 +182,14 @@ def _header_line(name: str, value: bytes | None) -> str:
 @page(blueprint, "/topics/<name>/produce", is_sampled=False)
 def produce_form(name: str) -> Response:
     site, topic = current_site(), find_topic(name)
+    record = find_record(topic, request.args["record"]) if request.args.get("record") else None
+    if record is not None and (failure := failure_of(site.sampler.queues, record)):
+        record = failure.original(record)
+    else:
+        failure = None
+    target = name if record is None else record.topic
     subjects = {
-        part: f"{name}-{part}" in site.sampler.components.result.subjects for part in ("key", "value")
+        part: f"{target}-{part}" in site.sampler.components.result.subjects for part in ("key", "value")
     }
     form: dict[str, Any] = {
         "partition": None,
@@ -191,14 +198,13 @@ def produce_form(name: str) -> Response:
         "headers": "",
         "messages": {},
     }
-    if request.args.get("record"):
-        record = find_record(topic, request.args["record"])
+    if record is not None:
         for part in subjects:
             value = decode(site.cluster, record, is_key=part == "key")
             form[part], form["messages"][part] = _editable(value, request.args["record"]), value.message
         lines = [_header_line(*header) for header in record.headers]
         form.update(partition=record.partition, headers="\n".join(lines))
-    data = {"topic": heading(topic), "form": form, "subjects": subjects}
+    data = {"topic": heading(topic), "form": form, "subjects": subjects, "failure": failure}
     return render("produce.html", data, is_live=False)
 
 
@@ -232,10 +238,12 @@ def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
     return (framed[:start] + edited)[len(header) :]
 
 
-def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
+def _encoded(cluster: Cluster, topic: str, part: str, original: Record | None) -> bytes | None:
+    """Encode the form's key or value for a topic. `original` is the failed record, if the form corrects one."""
     text, kind = request.form.get(part, "").replace("\r\n", "\n"), request.form.get(f"{part}_format", "")
     if kind.startswith(OWN_SCHEMA):
-        return _like(cluster, find_record(find_topic(topic), kind.removeprefix(OWN_SCHEMA)), part, text)
+        record = original or find_record(find_topic(topic), kind.removeprefix(OWN_SCHEMA))
+        return _like(cluster, record, part, text)
     kind = choice(f"{part}_format", FORMATS)
     if part == "key" and not text and "key_format" not in request.form:
         return None
@@ -279,22 +287,59 @@ def _header(line: str) -> tuple[str, bytes | None]:
     return name, text.encode()
 
 
-@action(blueprint, "/topics/<name>/produce")
-def produce(name: str) -> str:
-    site, topic, number = current_site(), find_topic(name), integer("partition")
-    if number is not None:
-        check_online(topic, number)
-    key, value = (_encoded(site.cluster, name, part) for part in ("key", "value"))
+def _form_record(topic: str, original: Record | None = None) -> Record:
+    """Return the key, value and headers of the form, encoded for a topic."""
+    key, value = (_encoded(current_site().cluster, topic, part, original) for part in ("key", "value"))
     headers = [_header(line) for line in re.split(r"\r?\n", request.form.get("headers", "")) if line.strip()]
     replaced = [
         f"__{part}_schema_id" for part in ("key", "value") if request.form.get(f"{part}_format") == "schema"
     ]
-    headers = [header for header in headers if header[0] not in replaced]
+    return Record(
+        topic, key=key, value=value, headers=tuple(one for one in headers if one[0] not in replaced)
+    )
+
+
+def _correct(letter: Record) -> str:
+    """Send the form's record in place of a dead letter's original, and resolve the letter in the same transaction."""
+    site = current_site()
+    if (failure := failure_of(site.sampler.queues, letter)) is None:
+        raise BadRequest("Nothing was sent, because the topic of the failed record does not exist.")
+    edited = _form_record(failure.topic, failure.original(letter))
+
+    def correct(original: Record) -> Record:
+        partition = original.partition if edited.key == original.key else -1  # another key chooses its own
+        return msgspec.structs.replace(edited, partition=partition, timestamp=original.timestamp)
+
+    with changing(letter.topic) as cluster:
+        resent = resend_corrected(cluster, letter.topic, (letter.partition, letter.offset), correct)
+    if resent.skipped:
+        raise BadRequest(
+            f"Nothing was sent: the failed record is obsolete, or its queue no longer reads {failure.topic}."
+        )
+    if not resent.topics:
+        raise BadRequest("Nothing was sent, because this failure has already been retried or discarded.")
+    site.sampler.refresh(site.sampler.partitions, site.sampler.queues, site.sampler.contents)
+    if failure.queue is None:
+        return confirmed(
+            f"Sent the corrected record to {failure.topic}.", url(f"/topics/{failure.topic}/messages")
+        )
+    text = f"Enqueued the corrected job in place of {visible(failure.name or '', 280)}."
+    return confirmed(text, url("/queue", name=failure.queue))
+
+
+@action(blueprint, "/topics/<name>/produce")
+def produce(name: str) -> str:
+    topic, number = find_topic(name), integer("partition")
+    if "letter" in request.form:
+        return _correct(find_record(topic, request.form["letter"]))
+    if number is not None:
+        check_online(topic, number)
+    record = _form_record(name)
     timeouts = {"max_block_ms": SEND_MS, "request_timeout_ms": SEND_MS // 2, "delivery_timeout_ms": SEND_MS}
     with (
         changing(name) as cluster,
         internal_producer(cluster, timeouts, client_id="streamlog-ui") as producer,
     ):
-        sent = producer.send(name, value, key=key, partition=number, headers=headers).result()
+        sent = producer.send(name, record.value, record.key, record.headers, number).result()
     position = f"{sent.partition}@{sent.offset}"
     return confirmed(f"Sent {name}-{position}.", url(f"/topics/{name}/messages", record=position))

@@ -1,9 +1,8 @@
 """Schemas: subjects, their versions and differences, and a compatibility trial."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from difflib import unified_diff
 
 import msgspec
 from flask import Blueprint, Response, request
@@ -24,9 +23,7 @@ from streamlog.ui.views.pages import (
     url,
 )
 from streamlog.ui.views.topics import find_topic, heading
-
-if TYPE_CHECKING:
-    from streamlog.client.schema_registry import RegisteredSchema
+lazy from streamlog.client.schema_registry import RegisteredSchema
 
 TEXT_CHARACTERS_MAX: Final = 100_000
 DIFF_LINES_MAX: Final = 2_000
@@ -65,8 +62,6 @@ def _pieces(schema: RegisteredSchema) -> list[tuple[str, str]]:
 
 def differences(before: str, after: str) -> list[tuple[str, str]]:
     """Return the changed lines with some context, as pairs of "+", "-", " " or "@" (a gap) and the line."""
-    from difflib import unified_diff
-
     old, new = before.splitlines(), after.splitlines()
     if max(len(old), len(new)) > DIFF_LINES_MAX:
         return [("@", f"Schemas with more than {DIFF_LINES_MAX:,} lines are not compared.")]

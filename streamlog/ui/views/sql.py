@@ -3,8 +3,6 @@
 A URL can only run a statement read-only. One that changes something must come from the form.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import AbstractContextManager
 from functools import partial

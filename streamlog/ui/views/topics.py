@@ -1,7 +1,5 @@
 """The list of topics, a topic's partitions, readers and options, and the changes to topics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

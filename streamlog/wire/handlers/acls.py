@@ -3,19 +3,15 @@
 A listener that does not authenticate its clients responds with SECURITY_DISABLED (54).
 """
 
-from __future__ import annotations
-
 from itertools import groupby
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.access_control import Acl, AclFilter
 from streamlog.cluster.remote_clients.access_control import create_acls as create
 from streamlog.cluster.remote_clients.access_control import delete_acls as delete
 from streamlog.errors import SecurityDisabledError, StreamlogError
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 DISABLED: Final[Message] = {
     "error_code": SecurityDisabledError.code,

@@ -1,8 +1,7 @@
 """Handlers that describe the cluster, log directories and producers, and that move leaders and replicas."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Mapping, Sequence
 
 from streamlog.broker.controller.controller import ElectLeaders, Reassign
 from streamlog.broker.partitions.reading import view_of
@@ -18,11 +17,7 @@ from streamlog.wire.handlers import error_messages
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.metadata import brokers_of, cluster_operations, described
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from streamlog.broker.requests.coordinator_api import TopicImage
+lazy from streamlog.broker.requests.coordinator_api import TopicImage
 
 LOG_DIR_NOT_FOUND: Final = 57
 ELECTIONS: Final = ("preferred", "unclean")

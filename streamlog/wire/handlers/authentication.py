@@ -1,19 +1,13 @@
 """Handlers for SaslHandshake and SaslAuthenticate."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.errors import AuthenticationError, IllegalSaslStateError, SaslAuthenticationError
 from streamlog.runtime import WARNING, Logger
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import Message
 from streamlog.wire.security.sasl import SASL_AUTHENTICATE
 from streamlog.wire.security.security import FAILED_AUTHENTICATION_DELAY_MS
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.wire.server.connection import Connection
 
 _LOGGER = Logger()
 

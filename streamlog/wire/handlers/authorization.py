@@ -14,10 +14,8 @@ Sources: Kafka KafkaApis, AuthHelper; KIP-679 (idempotent writes).
 Not implemented: requiring DESCRIBE_CONFIGS to see a new topic's options in the CreateTopics response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -32,10 +30,8 @@ from streamlog.errors import (
     UnknownTopicIdError,
 )
 from streamlog.wire.handlers.administration import alter_log_dirs_response
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
 
 TOPIC = ResourceType.TOPIC
 GROUP = ResourceType.GROUP
@@ -54,6 +50,10 @@ CODES: Final = {
 CONFIG_RESOURCES: Final = {2: TOPIC, 32: GROUP}
 OPERATION_NOT_ATTEMPTED: Final = 55
 NO_ID: Final = bytes(16)
+NO_ADMINISTRATOR: Final = (
+    "no user may change ACLs or credentials, because the listener has no super_users (--super-user) and the cluster "
+    "resource has no ACL; name a super user"
+)
 
 
 class Access:
@@ -74,6 +74,17 @@ class Access:
     def may(self, operation: Operation, kind: ResourceType, name: str = CLUSTER_NAME) -> bool:
         return self._authorizer.allows(self._principal, self._host, operation, kind, name)
 
+    def administration_denial(self) -> Message | None:
+        """Return the error fields of a response, unless the user may change ACLs and credentials."""
+        administrators = self.exchange.listener.security.administrators
+        assert administrators is not None
+        if administrators.allows(self._principal, self._host, ALTER, CLUSTER, CLUSTER_NAME):
+            return None
+        return {
+            "error_code": CODES[CLUSTER],
+            "error_message": NO_ADMINISTRATOR if self.may(ALTER, CLUSTER) else None,
+        }
+
     def may_write_any_topic(self) -> bool:
         return self._authorizer.allows_any(self._principal, self._host, WRITE, TOPIC)
 
@@ -87,7 +98,7 @@ class Access:
             return None
 
 
-Rule = Callable[[Access], "Message | None"]
+type Rule = Callable[[Access], "Message | None"]
 """A rule removes the denied parts of a request. It returns the response if nothing is left, else None."""
 
 
@@ -507,17 +518,18 @@ def configs(operation: Operation, response_field: str) -> Rule:
     return rule
 
 
-def acls(operation: Operation, request_field: str, response_field: str) -> Rule:
-    """Return a rule that needs a cluster permission and otherwise denies every entry of an ACL request."""
+def acls(request_field: str, response_field: str) -> Rule:
+    """Return a rule that denies every entry of an ACL request, unless the user is an administrator."""
 
     def rule(access: Access) -> Message | None:
-        if access.may(operation, CLUSTER):
+        # Without a super user, no client could create the first ACL.
+        is_first = not access.exchange.cluster.metadata.image.acls and any(
+            creation["resource_type"] == CLUSTER for creation in access.message.get("creations", ())
+        )
+        denial = access.administration_denial()
+        if denial is None or (is_first and access.may(ALTER, CLUSTER)):
             return None
-        return {
-            response_field: [
-                {"error_code": CODES[CLUSTER], "error_message": None} for _ in access.message[request_field]
-            ]
-        }
+        return {response_field: [denial for _ in access.message[request_field]]}
 
     return rule
 
@@ -539,10 +551,9 @@ def alter_quotas(access: Access) -> Message | None:
 
 def alter_credentials(access: Access) -> Message | None:
     """Authorize AlterUserScramCredentials. A denial is reported for each user."""
-    if access.may(ALTER, CLUSTER):
+    if (denied := access.administration_denial()) is None:
         return None
     requested = (*access.message["deletions"], *access.message["upsertions"])
-    denied = {"error_code": CODES[CLUSTER], "error_message": None}
     return {
         "results": [{**denied, "user": user} for user in dict.fromkeys(topic["name"] for topic in requested)]
     }
@@ -584,8 +595,8 @@ RULES: Final[dict[int, Rule]] = {
         COMMIT,
     ),
     29: single_resource(DESCRIBE, CLUSTER),
-    30: acls(ALTER, "creations", "results"),
-    31: acls(ALTER, "filters", "filter_results"),
+    30: acls("creations", "results"),
+    31: acls("filters", "filter_results"),
     32: configs(Operation.DESCRIBE_CONFIGS, "results"),
     **dict.fromkeys((33, 44), configs(Operation.ALTER_CONFIGS, "responses")),
     34: move_to_directories,

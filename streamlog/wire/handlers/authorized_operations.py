@@ -3,15 +3,11 @@
 Sources: Kafka AuthHelper, AclEntry.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.access_control import CLUSTER_NAME, Operation, ResourceType
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.server.connection import Connection
 
 OPERATIONS_OMITTED: Final = -2_147_483_648
 READ, DELETE, DESCRIBE = Operation.READ, Operation.DELETE, Operation.DESCRIBE

@@ -4,11 +4,9 @@ Descriptions, valid values and defaults come from the option tables that the res
 `config`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.requests.coordinator_api import share_events
@@ -35,9 +33,7 @@ from streamlog.wire.handlers.reported_options import (
 )
 from streamlog.wire.handlers.share_groups import call_share_group, share_group_view
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 TOPIC: Final = 2
 BROKER: Final = 4
@@ -66,9 +62,9 @@ LISTS: Final = frozenset(
     if option.type.startswith("tuple")
 ) | {reported.dotted for reported in TOPIC_OPTIONS if reported.type == "list"}
 
-Changes = dict[str, "str | None"]
+type Changes = dict[str, "str | None"]
 """The new value of each option. None resets an option."""
-ChangesOf = Callable[[Message, Mapping[str, str], Mapping[str, str]], Changes]
+type ChangesOf = Callable[[Message, Mapping[str, str], Mapping[str, str]], Changes]
 """A function that computes the changes from a resource, its overrides and its effective options."""
 
 

@@ -1,9 +1,7 @@
 """Handlers for the consumer group protocol (KIP-848): ConsumerGroupHeartbeat and ConsumerGroupDescribe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests.coordinator_api import (
     JOIN_EPOCH,
@@ -21,10 +19,8 @@ from streamlog.wire.handlers.authorized_operations import (
 )
 from streamlog.wire.handlers.membership import submit_group_event
 from streamlog.wire.handlers.patterns import matching_topics
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
 
 CONSUMER_MEMBER_TYPE: Final = 1
 MESSAGE_CHARACTERS_MAX: Final = 1_000

@@ -3,9 +3,7 @@
 These APIs manage the users that are stored in the cluster's metadata. Every SASL listener accepts them.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.access_control import (
     ScramCredential,
@@ -15,9 +13,7 @@ from streamlog.cluster.remote_clients.access_control import (
 from streamlog.errors import ResourceNotFoundError, SecurityDisabledError, StreamlogError
 from streamlog.wire.protocol.codec import Message
 from streamlog.wire.security.scram import HASHES, keys_of
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 MECHANISMS: Final = dict(enumerate(HASHES, 1))
 NUMBERS: Final = {name: number for number, name in MECHANISMS.items()}

@@ -9,10 +9,8 @@ with streamlog's, including the one difference: Kafka's message for too many rep
 log directories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import Choice, Flag, Integer, Real, Rule, Words
@@ -31,9 +29,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 DUPLICATE_TOPIC: Final = "Duplicate topic name."
 _NAME_LENGTH_MAX: Final = 249

@@ -6,10 +6,9 @@ r"""A client request and its response.
 A connection sends responses in request order, regardless of the order in which they become ready.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable
 
 from streamlog.broker.turns.pending import Pending
 from streamlog.errors import (
@@ -24,14 +23,10 @@ from streamlog.errors import (
 )
 from streamlog.runtime import ERROR, INFO, Logger
 from streamlog.wire.protocol.codec import APIS, Message, encode_response
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.server.connection import Connection
-    from streamlog.wire.server.listener import Listener
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.wire.server.connection import Connection
+lazy from streamlog.wire.server.listener import Listener
 
 _LOGGER = Logger()
 API_VERSIONS: Final = 18

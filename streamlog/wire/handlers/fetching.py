@@ -14,10 +14,8 @@ Sources: KIP-74, KIP-320; Kafka DelayedFetch.
 Not implemented: fetch sessions (KIP-227). Responses carry no session, which the protocol allows.
 """
 
-from __future__ import annotations
-
 from itertools import chain
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.cluster.remote_clients.replica_selection import nearest_replica
@@ -32,10 +30,8 @@ from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.metadata import hinted_leaders, leader_hint
 from streamlog.wire.handlers.topic_ids import check_known
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.wire.server.connection import Connection
-    from streamlog.wire.server.reactor import Timer
+lazy from streamlog.wire.server.connection import Connection
+lazy from streamlog.wire.server.reactor import Timer
 
 ISOLATION_LEVELS: Final = ("read_uncommitted", "read_committed")
 NO_SESSION_EPOCHS: Final = (-1, 0)

@@ -1,17 +1,13 @@
 """The FindCoordinator handler, which locates the coordinator of a group or transactional ID."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests.api import CoordinatorRequest, GroupRequest, TransactionRequest
 from streamlog.cluster.coordinator_client import ensure_topic, known_coordinator
 from streamlog.errors import CoordinatorNotAvailableError, InvalidRequestError, StreamlogError
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.wire.server.endpoint import Endpoint
+lazy from streamlog.wire.server.endpoint import Endpoint
 
 KINDS: Final[dict[int, type[CoordinatorRequest]]] = {0: GroupRequest, 1: TransactionRequest}
 """The request class for each of Kafka's coordinator key types."""

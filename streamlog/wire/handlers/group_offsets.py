@@ -1,8 +1,7 @@
 """Handlers for OffsetCommit and OffsetFetch."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable, Mapping
 
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.requests.coordinator_api import (
@@ -22,11 +21,7 @@ from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.membership import submit_group_event
 from streamlog.wire.handlers.topic_ids import UNKNOWN
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from streamlog.broker.turns.pending import Pending
+lazy from streamlog.broker.turns.pending import Pending
 
 NO_OFFSET: Final = -1
 

@@ -1,9 +1,5 @@
 """Handlers for the group admin APIs: ListGroups, DescribeGroups, DeleteGroups and OffsetDelete."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.broker.coordinators.read_history import history_of
 from streamlog.broker.requests.api import GroupRequest
 from streamlog.broker.requests.coordinator_api import (
@@ -23,9 +19,7 @@ from streamlog.wire.handlers.group_offsets import partition_codes
 from streamlog.wire.handlers.membership import submit_group_event
 from streamlog.wire.handlers.share_groups import call_share_group, listed_share_groups, share_group_view
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.broker.coordinators.hosted_group import HostedGroup
+lazy from streamlog.broker.coordinators.hosted_group import HostedGroup
 
 
 def list_groups(exchange: Exchange) -> Message:

@@ -5,8 +5,6 @@ the group's state machine. The machine decides when a join or sync completes, wh
 handles another member's request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

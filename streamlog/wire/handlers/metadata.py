@@ -1,9 +1,7 @@
 """The Metadata handler, which reports brokers, topics and partition leaders."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.access_control import ResourceType
 from streamlog.cluster.remote_clients.serving_clients import check_name
@@ -19,9 +17,7 @@ from streamlog.wire.handlers.authorized_operations import OPERATIONS_OMITTED, au
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.topic_ids import NO_ID, TopicIds
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.broker.requests.coordinator_api import TopicImage
+lazy from streamlog.broker.requests.coordinator_api import TopicImage
 
 LEADER_NOT_AVAILABLE: Final = 5
 

@@ -1,7 +1,5 @@
 """Handlers for ListOffsets and OffsetForLeaderEpoch."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

@@ -9,17 +9,13 @@ Sources: RE2's syntax; Thompson, "Regular Expression Search Algorithm" (1968).
 Not implemented, and rejected: flags, named classes (\pL, [:alpha:]), \b and \Q...\E.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.errors import InvalidRegularExpressionError
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.cluster import BrokerCluster
 
 CACHED_SUBSCRIPTIONS_MAX: Final = 64
 STEPS_MAX: Final = 1_000
@@ -33,7 +29,7 @@ CHARACTER: Final = re.compile(
 
 BEGIN: Final = "start of input"
 END: Final = "end of input"
-Build = Callable[[int], int]
+type Build = Callable[[int], int]
 """A function that builds a subexpression's states, given the state after it, and returns the entry state."""
 
 

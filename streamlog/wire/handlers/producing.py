@@ -3,12 +3,12 @@
 records --check header, CRC and body--> Batch --> broker's inbox --> turn --> offsets, once `acks` is met
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Callable, Sequence
 
 from streamlog.broker.partitions.producer_states import known_to
+from streamlog.broker.partitions.real_time import earlier_times_ms
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
 from streamlog.broker.turns.pending import Pending
 from streamlog.errors import (
@@ -30,16 +30,12 @@ from streamlog.errors import (
     UnsupportedCompressionTypeError,
 )
 from streamlog.format.batch import MAGIC_V2, Batch, parse_batch
-from streamlog.pitfalls import clock_skew
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.metadata import hinted_leaders, leader_hint
 from streamlog.wire.handlers.topic_ids import check_known
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from streamlog.broker.broker import Broker
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.wire.handlers.transactions import join
 
 MAGIC_AT: Final = 16
 NO_ERROR: Final = 0
@@ -87,8 +83,6 @@ def produce(exchange: Exchange) -> Message | None:
             return exchange.drop(f"the broker failed to process a request: {error!r}")
         results: Sequence[Produced] = pending.reply or [Produced(-1, -1, -1, error)] * len(entries)
         _count(exchange, entries, results)
-        if clock_skew.earlier_times_ms(exchange.broker.clock):
-            _note_timestamps(exchange, entries, results)
         _answer(exchange, entries, results, rejected)
 
     def put() -> None:
@@ -100,6 +94,7 @@ def produce(exchange: Exchange) -> Message | None:
             transactional_id=transactional_id,
             keeps_epoch=exchange.version < IMPLICIT_ADD_PARTITIONS_SINCE,
             verified=verified,
+            client_times_ms=earlier_times_ms(exchange.broker.clock),
         )
         exchange.put(produce, answered, size_bytes)
 
@@ -129,17 +124,6 @@ def _count(
             counts.add(client_id, topic, batch.record_count)
 
 
-def _note_timestamps(
-    exchange: Exchange, entries: Sequence[tuple[str, int, Batch]], results: Sequence[Produced]
-) -> None:
-    for (topic, number, batch), produced in zip(entries, results, strict=True):
-        image = exchange.listener.cluster.topics.get(topic)
-        if image is not None and produced.error is None and produced.log_append_time < 0:
-            clock_skew.note_arrival(
-                exchange.broker.clock, image.topic_id, number, produced.base_offset, batch.max_timestamp
-            )
-
-
 def _put_in_transaction(
     exchange: Exchange,
     transactional_id: str,
@@ -154,7 +138,6 @@ def _put_in_transaction(
     outside = [entry for entry in entries if not _is_open(exchange.broker, *entry)]
     if not outside:
         return put()
-    from streamlog.wire.handlers.transactions import join
 
     def joined() -> None:
         put()
@@ -164,7 +147,7 @@ def _put_in_transaction(
 
     def fail(error: StreamlogError) -> None:
         exchange.connection.blocks_later_requests = False
-        _answer(exchange, entries, [Produced(-1, -1, -1, error)] * len(entries), rejected)
+        _answer(exchange, (), (), {(name, index): error for name, index, _ in entries} | rejected)
 
     stamp, *others = {(batch.producer_id, batch.producer_epoch) for _, _, batch in outside}
     if others:
@@ -230,6 +213,8 @@ def _answer(
     results: Sequence[Produced],
     rejected: dict[tuple[str, int], StreamlogError],
 ) -> None:
+    for error in rejected.values():  # the broker counts only the entries that reach it
+        exchange.listener.cluster.request_times.produced.failed(error)
     if exchange.message["acks"] == 0:
         errors = [*rejected.values(), *[produced.error for produced in results if produced.error is not None]]
         if errors:

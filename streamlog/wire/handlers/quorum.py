@@ -4,8 +4,6 @@ All brokers of the process share one metadata log, and any of them can become th
 therefore reported as a voter without lag.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from streamlog.errors import BrokerIdNotRegisteredError, UnknownTopicOrPartitionError, UnsupportedVersionError

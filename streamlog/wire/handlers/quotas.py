@@ -4,18 +4,14 @@ On the wire, a quota entity is {"user": name, "client-id": name}. A null name me
 to every name that has no quota of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.client_quotas import Alteration
 from streamlog.cluster.remote_clients.client_quotas import alter_client_quotas as alter
 from streamlog.errors import InvalidRequestError, StreamlogError, UnsupportedVersionError
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 TYPES: Final = ("user", "client-id")
 EXACT: Final = 0

@@ -13,10 +13,9 @@ Not implemented: recognizing a consumer without a group that has the client ID o
 read between that member's assignment and its first fetch.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Collection, Iterable
 
 from streamlog.broker.coordinators.read_history import Start, history_of
 from streamlog.broker.requests.coordinator_api import (
@@ -35,15 +34,11 @@ from streamlog.errors import (
     MemberIdRequiredError,
     UnknownMemberIdError,
 )
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
+lazy from streamlog.wire.server.connection import Connection
 
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
-
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
-    from streamlog.wire.server.connection import Connection
-
-Partition = tuple[str, int]
+type Partition = tuple[str, int]
 JOIN_GROUP: Final = 11
 CONSUMER_GROUP_HEARTBEAT: Final = 68
 RECONNECT_US: Final = 600_000_000
@@ -109,6 +104,12 @@ class Readers:
         self._lookups: dict[str, TopicLookups] = {}
         self._joins: dict[tuple[str, str], tuple[Connection, bool]] = {}
         """The joins that have not succeeded, by group and client ID, and whether each may still do so."""
+        self.fetches_with_records = 0
+        """The number of times that a fetch has found records in a partition."""
+
+    def group_ids(self) -> list[str]:
+        """Return the groups that have members, as `members` defines them."""
+        return list(self._groups.copy())
 
     def members(self, group_id: str) -> dict[str, ConnectedMember]:
         """Return the members that have joined a group and have not asked to leave, by member ID."""
@@ -161,6 +162,7 @@ class Readers:
 
     def on_records(self, exchange: Exchange, partition: Partition) -> None:
         """Record that a fetch has found records."""
+        self.fetches_with_records += 1
         for start, member in self._holders.get((exchange.client_id, partition), {}).items():
             if start.has_started and not (start.has_fetched or start.is_shared):
                 start.has_fetched = True

@@ -5,14 +5,11 @@ stored, so that a program reads back the values it set. Unset options report Kaf
 report the settings of their listener.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 
 class ReportedOption(msgspec.Struct, frozen=True):

@@ -11,23 +11,20 @@ trusted. The only exception is an unsupported version of ApiVersions, which clie
 supported versions (KIP-511).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+lazy from concurrent.futures import Executor
 
 from streamlog.broker.requests.coordinator_api import CONSUMER_OFFSETS_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import InvalidRequestError, UnsupportedVersionError
 from streamlog.wire.handlers.exchange import API_VERSIONS, Exchange
 from streamlog.wire.protocol.codec import APIS, Message, decode_request, read_request_header
 from streamlog.wire.protocol.schema import api_name
-
-if TYPE_CHECKING:
-    from concurrent.futures import Executor
-
-    from streamlog.broker.broker import Broker
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.wire.handlers.authentication import BareToken
+lazy from streamlog.wire.handlers.authorization import restrict
+lazy from streamlog.wire.server.connection import Connection
 
 PRODUCE: Final = 0
 SMALL_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -40,7 +37,7 @@ FORWARDED: Final = frozenset({19, 20, 30, 31, 33, 37, 43, 44, 45, 46, 49, 51, 55
 """The APIs that a Kafka broker forwards to the controller (KIP-590). An isolated broker holds these requests."""
 ISOLATED_POLL_MS: Final = 50
 
-Handler = Callable[[Exchange], "Message | None"]
+type Handler = Callable[[Exchange], "Message | None"]
 """A handler returns the response, or None if it calls `exchange.answer` itself, possibly later."""
 
 
@@ -153,8 +150,6 @@ class Requests:
         IllegalSaslStateError, after which the connection must be closed.
         """
         if connection.authentication is not None and connection.authentication.expects_bare_tokens:
-            from streamlog.wire.handlers.authentication import BareToken
-
             return BareToken(connection, broker, frame)
         header = read_request_header(frame)
         connection.client_id = header.client_id or ""
@@ -206,11 +201,8 @@ class Requests:
     def _run(self, exchange: Exchange) -> None:
         listener = exchange.connection.listener
         try:
-            if listener.security.authorizer is not None:
-                from streamlog.wire.handlers.authorization import restrict
-
-                if not restrict(exchange):
-                    return
+            if listener.security.authorizer is not None and not restrict(exchange):
+                return
             has_quotas = listener.cluster.metadata.image.client_quotas
             begun_us = listener.traffic.clock_us() if has_quotas else 0
             handler = self._handlers.get(exchange.api_key) or self._handler(exchange.api_key)

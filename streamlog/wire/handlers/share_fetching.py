@@ -10,12 +10,10 @@ request, because the records would stay locked. Topics are authorized here, as a
 Not implemented: `min_bytes` and `batch_size`. A fetch responds as soon as it has a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.requests.coordinator_api import share_events as events
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
@@ -32,16 +30,15 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
+from streamlog.runtime.clock import connection_clock
 from streamlog.wire.handlers.authorized_operations import is_authorized
 from streamlog.wire.handlers.consumer_groups import error_fields
 from streamlog.wire.handlers.fetching import fetch_bytes_max, watches_of
 from streamlog.wire.handlers.share_groups import submit_share_event
 from streamlog.wire.handlers.share_sessions import CLOSE_EPOCH, OPEN_EPOCH, PartitionKey, session_for
-
-if TYPE_CHECKING:
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
-    from streamlog.wire.server.reactor import Timer
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
+lazy from streamlog.wire.server.reactor import Timer
 
 SHARE_FETCH: Final = 78
 RECORD_LIMIT_MODE: Final = 1
@@ -99,7 +96,8 @@ class ShareFetching:
         self._exchange, self._session = exchange, session_for(exchange)
         self._watches = watches_of(exchange.connection)
         self._clock = exchange.cluster.runtime.clock
-        self._deadline_ms = self._clock.monotonic_ms() + exchange.message.get("max_wait_ms", 0)
+        self._now_ms = connection_clock(self._clock).monotonic_ms
+        self._deadline_ms = self._now_ms() + exchange.message.get("max_wait_ms", 0)
         self._config = ShareGroupConfig()
         self._results: dict[PartitionKey, Message] = {}
         self._timer: Timer | None = None
@@ -250,7 +248,7 @@ class ShareFetching:
 
     def _wait(self, due_ms: int | None = None) -> None:
         """Respond if there are records or errors, or the time is up. Otherwise schedule the next attempt."""
-        left_ms = self._deadline_ms - self._clock.monotonic_ms()
+        left_ms = self._deadline_ms - self._now_ms()
         if left_ms <= 0 or any(self._results.values()):
             self._respond()
         elif self._has_changed:

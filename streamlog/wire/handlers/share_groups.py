@@ -4,10 +4,8 @@ Every broker forwards to a group's share coordinator, so it does not matter whic
 Every member is assigned all partitions of its topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -39,12 +37,10 @@ from streamlog.wire.handlers.authorized_operations import authorized_operations,
 from streamlog.wire.handlers.consumer_groups import assignment_of, error_fields
 from streamlog.wire.handlers.share_sessions import member_key
 from streamlog.wire.handlers.topic_ids import NO_ID
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
 
 
 def _for_clients(error: StreamlogError) -> StreamlogError:

@@ -4,10 +4,8 @@ A session ends with its connection, and then releases the records that were acqu
 belong to the reactor thread.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.broker.requests.coordinator_api import share_events
@@ -21,20 +19,18 @@ from streamlog.errors import (
     ShareSessionNotFoundError,
     StreamlogError,
 )
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.record import TopicPartition
-    from streamlog.wire.handlers.exchange import Exchange
-    from streamlog.wire.protocol.codec import Message
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.record import TopicPartition
+lazy from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.wire.protocol.codec import Message
+lazy from streamlog.wire.server.connection import Connection
 
 OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1
 SESSIONS_MAX: Final = 2_000
 """The limit for each broker, like Kafka's `group.share.max.share.sessions`."""
 
-PartitionKey = tuple[bytes, int]
+type PartitionKey = tuple[bytes, int]
 """A topic ID and a partition number."""
 
 

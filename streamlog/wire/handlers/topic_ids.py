@@ -1,14 +1,10 @@
 """Resolve topic IDs, which newer requests use to tell a recreated topic from its predecessor (KIP-516)."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors import UnknownTopicIdError
-
-if TYPE_CHECKING:
-    from streamlog.broker.requests.coordinator_api import TopicImage
-    from streamlog.wire.protocol.codec import Message
+lazy from streamlog.broker.requests.coordinator_api import TopicImage
+lazy from streamlog.wire.protocol.codec import Message
 
 NO_ID: Final = bytes(16)
 UNKNOWN: Final = "\0"

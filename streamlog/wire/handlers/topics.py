@@ -3,11 +3,9 @@
 Each topic in a request succeeds or fails separately.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.broker.partitions.min_isr import check_min_isr
 from streamlog.broker.requests.api import CreatePartitions, CreateTopic, DeleteRecords
@@ -23,9 +21,7 @@ from streamlog.wire.handlers.configs import topic_entries
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.topic_ids import NO_ID
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
+lazy from streamlog.broker.turns.pending import Pending
 
 
 def create_topics(exchange: Exchange) -> Message:

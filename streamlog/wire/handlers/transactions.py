@@ -11,10 +11,8 @@ Sources: KIP-98, KIP-360, KIP-447, KIP-664, KIP-890; Kafka KafkaApis, Transactio
 Not implemented: two-phase commit with an external coordinator (KIP-939).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.broker.partitions.producer_states import known_to
 from streamlog.broker.requests.api import AddPartitions, EndTxn, InitProducerId, TransactionRequest
@@ -41,10 +39,8 @@ from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.group_offsets import committed, offsets_of
 from streamlog.wire.handlers.membership import submit_group_event
 from streamlog.wire.protocol.codec import Message
-
-if TYPE_CHECKING:
-    from streamlog.broker.turns.pending import Pending
-    from streamlog.wire.handlers.patterns import Pattern
+lazy from streamlog.broker.turns.pending import Pending
+lazy from streamlog.wire.handlers.patterns import Pattern
 
 OPERATION_NOT_ATTEMPTED: Final = 55
 
@@ -307,8 +303,6 @@ def list_transactions(exchange: Exchange) -> Message:
     pattern: Pattern | None = None
     try:
         if request["transactional_id_pattern"]:
-            from streamlog.wire.handlers.patterns import Pattern
-
             pattern = Pattern(request["transactional_id_pattern"])
         known = exchange.broker.coordinators.transactions.replicated_states()
     except StreamlogError as error:

@@ -1,7 +1,5 @@
 """The ApiVersions handler, which reports the supported APIs and versions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from streamlog.wire.handlers.exchange import Exchange

@@ -8,8 +8,6 @@ for generating code instead of interpreting the schema for every message.
     flush()            emits the run; required before variable-size data and before a branch ends
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Any

@@ -21,8 +21,6 @@
 Sources: Kafka's protocol guide; KIP-482 (flexible versions), KIP-511 (the ApiVersions header).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from struct import Struct
 from struct import error as struct_error

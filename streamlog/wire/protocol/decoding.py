@@ -14,8 +14,6 @@ Malformed input raises ValueError, IndexError or struct.error, which `codec` con
 Sources: Kafka's protocol guide, "Protocol Primitive Types"; KIP-482 (tagged fields, compact lengths).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from struct import Struct, calcsize, unpack_from
 from typing import Any
@@ -24,7 +22,7 @@ from streamlog.config.option_rules import NAME_BYTES_MAX
 from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, FunctionSource, numbers
 from streamlog.wire.protocol.schema import Field
 
-Decode = Callable[[Any, int], tuple[Any, int]]  # (data, position) -> (value, position after it)
+type Decode = Callable[[Any, int], tuple[Any, int]]  # (data, position) -> (value, position after it)
 VARINT_BYTES_MAX = 5
 ELEMENTS_MAX = 250_000
 """The limit on array elements per message. It exceeds the maximum number of partitions of a topic."""

@@ -11,8 +11,6 @@ A message that does not match the schema is a programming error, and `find_misma
 Sources: Kafka's protocol guide, "Protocol Primitive Types"; KIP-482 (tagged fields, compact lengths).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct, pack
 from typing import Any
@@ -21,8 +19,8 @@ from streamlog.format.batch_v2 import unsigned_varint
 from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, FunctionSource, numbers
 from streamlog.wire.protocol.schema import Field
 
-Buffer = bytes | bytearray | memoryview
-Encode = Callable[[Any], list[Buffer]]
+type Buffer = bytes | bytearray | memoryview
+type Encode = Callable[[Any], list[Buffer]]
 ONE_BYTE = [bytes([value]) for value in range(256)]
 
 

@@ -8,8 +8,6 @@ allocated as bytes arrive, never on the basis of a declared size.
 Source: Kafka NetworkReceive; `socket.request.max.bytes`.
 """
 
-from __future__ import annotations
-
 from streamlog.errors import InvalidRequestError
 
 SIZE_BYTES = 4

@@ -19,8 +19,6 @@ Not implemented: deleting a share group's offsets, delegation tokens, and most A
 controllers use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from typing import Any

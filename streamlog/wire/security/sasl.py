@@ -10,17 +10,13 @@ Sources: RFC 4616 (PLAIN), `scram`; Kafka SaslServerAuthenticator, PlainSaslServ
 Not implemented: re-authentication (KIP-368), delegation tokens, GSSAPI, OAUTHBEARER.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from streamlog.errors import IllegalSaslStateError, SaslAuthenticationError, UnsupportedSaslMechanismError
 from streamlog.wire.protocol.codec import APIS
 from streamlog.wire.security.scram import HASHES, INVALID_CREDENTIALS, ScramServer
-
-if TYPE_CHECKING:
-    from streamlog.wire.security.users import Users
+lazy from streamlog.wire.security.users import Users
 
 SASL_HANDSHAKE: Final = 17
 API_VERSIONS: Final = 18

@@ -19,8 +19,6 @@ Not implemented: channel binding (no Kafka client requests it), SASLprep (Kafka 
 tokens.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -10,24 +10,22 @@
 Otherwise all clients are anonymous and no ACLs are checked.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import socket
+lazy from ipaddress import ip_address
+lazy from os import PathLike, fspath
+lazy from ssl import SSLContext
 
 import msgspec
 
 from streamlog.cluster.remote_clients.local_users import LocalUsers
 from streamlog.errors import ConfigError, ListenerError
-
-if TYPE_CHECKING:
-    import socket
-    from ssl import SSLContext
-
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.cluster.remote_clients.access_control import Authorizer
-    from streamlog.wire.security.sasl import Authentication
-    from streamlog.wire.security.users import Users
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.remote_clients.access_control import Authorizer, authorizer_of
+lazy from streamlog.wire.security.sasl import Authentication
+lazy from streamlog.wire.security.tls import server_context
+lazy from streamlog.wire.security.users import Users
+lazy from streamlog.wire.server.connection import Connection
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 FAILED_AUTHENTICATION_DELAY_MS: Final = 100
@@ -80,6 +78,8 @@ class Security:
         self.options = options
         self.users: Users | None = None
         self.authorizer: Authorizer | None = None
+        self.administrators: Authorizer | None = None
+        """The authorizer for changes to ACLs and credentials, which are not open to all users by default."""
         self._would_expose_passwords = False
         self._local_users: LocalUsers | None = None
         self._random = cluster.runtime.random
@@ -95,25 +95,19 @@ class Security:
             raise ConfigError("key and client_ca require a certificate", option="certificate")
         self._tls: SSLContext | None = None
         if options.certificate is not None:
-            from streamlog.wire.security.tls import server_context
-
             self._tls = server_context(options.certificate, options.key, options.client_ca)
         if options.users:
-            from streamlog.wire.security.users import Users
-
             self.users = Users(options.users, self._random, lambda: cluster.metadata.image.scram_credentials)
             self._would_expose_passwords = not (is_loopback or self._tls or options.insecure)
         if options.users or options.client_ca:
-            from streamlog.cluster.remote_clients.access_control import authorizer_of
-
             super_users = [
                 name if name.startswith("User:") else f"User:{name}" for name in options.super_users
             ]
-            # Without a super user, no client could create the first ACL.
             allows = options.allow_everyone_if_no_acl_found
             self.authorizer = authorizer_of(
                 cluster, super_users, not super_users if allows is None else allows
             )
+            self.administrators = authorizer_of(cluster, super_users, bool(allows))
         elif not options.insecure:
             self._local_users = LocalUsers(cluster.directory.location, "the listener")
 
@@ -145,8 +139,6 @@ class Security:
         """Return the SASL state for a new connection, or None if SASL is not required."""
         if self.users is None:
             return None
-        from streamlog.wire.security.sasl import Authentication
-
         mechanisms = [
             name for name in self.users.mechanisms if not (self._would_expose_passwords and name == "PLAIN")
         ]
@@ -167,8 +159,6 @@ def is_loopback_host(host: str) -> bool:
     """Return whether a host is a loopback address. Host names other than localhost count as remote."""
     if host in ("127.0.0.1", "localhost"):
         return True
-    from ipaddress import ip_address
-
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -177,8 +167,6 @@ def is_loopback_host(host: str) -> bool:
 
 def checked_options(options: dict[str, Any], kind: type[msgspec.Struct]) -> Any:
     """Convert options to a struct, accepting path objects for files. May raise msgspec.ValidationError."""
-    from os import PathLike, fspath
-
     return msgspec.convert(
         {name: fspath(value) if isinstance(value, PathLike) else value for name, value in options.items()},
         kind,

@@ -11,16 +11,12 @@ Not implemented: handshake messages that do not fit into the socket's send buffe
 and `ssl.principal.mapping.rules`.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from collections.abc import Sequence
 
 from streamlog.errors import ConfigError
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 RECORD_BYTES: Final = 16 * 1024
 """The maximum payload of a TLS record."""

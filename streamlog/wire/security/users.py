@@ -14,22 +14,18 @@ A plain password is salted again for every SCRAM proof, which takes 2 ms. A salt
 SCRAM but supports only one of the two SCRAM mechanisms, and takes 2 ms for PLAIN.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import stat
 from collections.abc import Callable, Mapping
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.errors import ConfigError
 from streamlog.runtime import platform
 from streamlog.wire.security.scram import HASHES, ITERATIONS, Salted, read_salted, salted
-
-if TYPE_CHECKING:
-    from streamlog.cluster.remote_clients.access_control import ScramCredential
-    from streamlog.runtime import RandomSource
+lazy from streamlog.cluster.remote_clients.access_control import ScramCredential
+lazy from streamlog.runtime import RandomSource
 
 SALT_BYTES: Final = 16
 

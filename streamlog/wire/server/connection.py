@@ -26,11 +26,10 @@ Invariants:
     responses.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from selectors import EVENT_READ, EVENT_WRITE
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import socket
 
 from streamlog.errors import IllegalSaslStateError, StreamlogError, UnsupportedVersionError
 from streamlog.runtime import DEBUG, ERROR, Logger
@@ -43,13 +42,9 @@ from streamlog.wire.security.security import (
     FAILED_AUTHENTICATION_DELAY_MS,
     UNAUTHENTICATED_FRAME_BYTES_MAX,
 )
-
-if TYPE_CHECKING:
-    import socket
-
-    from streamlog.wire.server.endpoint import Endpoint
-    from streamlog.wire.server.listener import Listener
-    from streamlog.wire.server.reactor import Timer
+lazy from streamlog.wire.server.endpoint import Endpoint
+lazy from streamlog.wire.server.listener import Listener
+lazy from streamlog.wire.server.reactor import Timer
 
 _LOGGER = Logger()
 WAITING_BYTES_MAX: Final = 16 * 1024 * 1024

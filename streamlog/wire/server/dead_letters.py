@@ -1,19 +1,15 @@
 """Write the dead letters of share groups on behalf of Kafka clients, which leave that to the broker."""
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy from collections.abc import Callable
+lazy from concurrent.futures import Executor
 
 from streamlog.errors import StreamlogError
 from streamlog.runtime.limited_log import LimitedLog
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from concurrent.futures import Executor
-
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.server.reactor import Reactor
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.cluster.remote_clients.share_reading import machine_of
+lazy from streamlog.wire.server.reactor import Reactor
 
 CHECK_MS: Final = 100
 RETRY_MS: Final = 1_000
@@ -38,8 +34,6 @@ class DeadLetters:
             self._reactor.later(CHECK_MS, partial(self._check, group_id))
 
     def _check(self, group_id: str) -> None:
-        from streamlog.cluster.remote_clients.share_reading import machine_of
-
         self._groups.discard(group_id)
         try:
             partitions = machine_of(self._cluster, group_id).state.partitions.values()

@@ -6,23 +6,19 @@ cannot do that, so they are accepted and closed. A paused broker accepts request
 that hangs.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from selectors import EVENT_READ
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.hooks import forks
 from streamlog.runtime.platform.sockets import allow_rebinding, bind_listener, stop_listening
 from streamlog.wire.server.connection import MAPPED, Connection
-
-if TYPE_CHECKING:
-    from streamlog.broker.broker import Broker
-    from streamlog.broker.requests.coordinator_api import ClusterImage
-    from streamlog.wire.handlers.share_sessions import ShareSession
-    from streamlog.wire.server.listener import Listener
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.broker.requests.coordinator_api import ClusterImage
+lazy from streamlog.wire.handlers.share_sessions import ShareSession
+lazy from streamlog.wire.server.listener import Listener
 
 _LOGGER = Logger()
 BACKLOG: Final = 1024

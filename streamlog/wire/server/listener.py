@@ -11,9 +11,9 @@ Source: Kafka SocketServer, KafkaApis.
 Not implemented: running a listener in a simulation, because sockets need real time.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Self
+lazy from collections.abc import Iterable, Iterator
+lazy from concurrent.futures import Executor
 
 import msgspec
 
@@ -32,15 +32,9 @@ from streamlog.wire.server.metrics import Traffic
 from streamlog.wire.server.reactor import Reactor, Timer
 from streamlog.wire.server.refused_connections import RejectionLog
 from streamlog.wire.server.throttling import Throttle
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from concurrent.futures import Executor
-    from typing import Self
-
-    from streamlog.broker.broker import Broker
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.server.connection import Connection
+lazy from streamlog.broker.broker import Broker
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.wire.server.connection import Connection
 
 _LOGGER = Logger()
 PORT_MAX: Final = 65_535

@@ -17,15 +17,11 @@ Source: Kafka's `queued.max.request.bytes` (KIP-72). Unlike this module, Kafka r
 requests and waits for stalled clients.
 """
 
-from __future__ import annotations
+from typing import Final
+lazy from collections.abc import Callable, Iterable
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from streamlog.wire.server.connection import Connection
-    from streamlog.wire.server.reactor import Reactor
+lazy from streamlog.wire.server.connection import Connection
+lazy from streamlog.wire.server.reactor import Reactor
 
 RECEIVE_BYTES: Final = 256 * 1024
 HELD_BYTES_SMALL: Final = 16 * 1024

@@ -7,19 +7,16 @@ Quota metrics are in `throttling`.
 Sources: Kafka Selector (socket-server-metrics), RequestMetrics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.broker.metrics.counters import REQUEST, REQUEST_NAMES, RequestMeters
 from streamlog.errors import error_class
 from streamlog.metrics import Histogram, Reading, WindowedRate
+from streamlog.runtime.clock import connection_clock
 from streamlog.wire.protocol.codec import APIS, Message
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 SOCKETS: Final = "kafka.server:type=socket-server-metrics"
 
@@ -30,7 +27,7 @@ class Traffic:
     def __init__(self, cluster: BrokerCluster) -> None:
         self._clock = cluster.runtime.clock
         self._counted_elsewhere = {*REQUEST_NAMES, "Fetch"}
-        self.clock_us = cluster.runtime.clock.monotonic_us
+        self.clock_us = connection_clock(cluster.runtime.clock).monotonic_us
         self.bytes_received = self.bytes_sent = self.requests = 0
         self.connections_created = self.connections = 0
         self._sizes: dict[int, Histogram] = {}

@@ -13,19 +13,16 @@ Invariants:
  3. An exception in a callback is logged and affects only that callback.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.runtime import ERROR, Logger, greenlets
-
-if TYPE_CHECKING:
-    from streamlog.runtime import Runtime
+from streamlog.runtime.clock import connection_clock
+lazy from streamlog.runtime import Runtime
 
 _LOGGER = Logger()
 WAKE_UPS_READ_MAX: Final = 4096
@@ -49,7 +46,7 @@ class Reactor:
 
     def __init__(self, runtime: Runtime, after_round: Callable[[], bool]) -> None:
         """Create the loop. `after_round` runs after each round and returns True if it has more work."""
-        self._clock = runtime.clock
+        self._clock = connection_clock(runtime.clock)
         self._caller = runtime.caller
         self._after_round = after_round
         self._selector = selectors.DefaultSelector()

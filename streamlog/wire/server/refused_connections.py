@@ -6,16 +6,12 @@ ones are summarized once a minute, by client and reason, until a minute passes w
 The latest unsupported requests are also kept, so that `settle` can name them when a test times out.
 """
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.runtime import WARNING, Logger
-
-if TYPE_CHECKING:
-    from streamlog.wire.server.connection import Connection
-    from streamlog.wire.server.reactor import Reactor
+lazy from streamlog.wire.server.connection import Connection
+lazy from streamlog.wire.server.reactor import Reactor
 
 _LOGGER = Logger()
 SUMMARY_INTERVAL_MS: Final = 60_000

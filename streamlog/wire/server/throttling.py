@@ -14,10 +14,8 @@ Not implemented: charging for the broker's processing time, which many Produce r
 responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.cluster.remote_clients.client_quotas import (
     CONSUMER_BYTE_RATE,
@@ -28,11 +26,10 @@ from streamlog.cluster.remote_clients.client_quotas import (
     throttling_of,
 )
 from streamlog.metrics import Reading, full_name, mean_of
+from streamlog.runtime.clock import connection_clock
 from streamlog.wire.protocol.codec import Message, encode_response
-
-if TYPE_CHECKING:
-    from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.wire.handlers.exchange import Exchange
+lazy from streamlog.cluster.cluster import BrokerCluster
+lazy from streamlog.wire.handlers.exchange import Exchange
 
 PRODUCE: Final = 0
 FETCHES: Final = (1, 78)
@@ -51,7 +48,7 @@ class Throttle:
 
     def __init__(self, cluster: BrokerCluster) -> None:
         self._cluster = cluster
-        self._clock = cluster.runtime.clock
+        self._clock = connection_clock(cluster.runtime.clock)
         self._lock = cluster.runtime.lock()
         self._brokers: dict[int, Throttling] = {}
 
@@ -118,6 +115,7 @@ class Throttle:
 
     def read(self, now_ms: int) -> Iterator[Reading]:
         """Yield Kafka's quota metrics for the whole cluster, and per broker if there are several."""
+        now_ms = self._clock.monotonic_ms()  # the usage is not on the clock of the other metrics
         found: dict[tuple[str, str, str], dict[int, tuple[float, list[int]]]] = {}
         with self._lock:
             for broker_id, throttling in sorted(self._brokers.items()):

@@ -13,6 +13,7 @@ from tests.acceptance.power_loss.workload import (
     RECORDS_PER_TRANSACTION,
     ROWS,
     TOPICS,
+    copy_counts,
     declare_counters,
     declare_rows,
     word_count,
@@ -134,6 +135,8 @@ def _check_counters(cluster, reported):
     totals = [counters.get(key, 0) for key in range(COUNTERS)]
     if logged != list(range(1, len(logged) + 1)) or set(totals) != {len(logged)}:
         yield "partial transact", f"the rows are {totals}, and the log has {logged}"
+    if sorted(copied := copy_counts(cluster)) != sorted(record.value for record in log.read()):
+        yield "wrong copies", f"process() has made {len(copied)} copies of {len(logged)} records"
     if max(reported["counted"], default=[0]) > [len(logged)]:
         yield "lost transaction", f"the transact after number {len(logged)}"
 

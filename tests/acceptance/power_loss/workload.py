@@ -69,7 +69,7 @@ class Workload:
         steps = [self.send] * 12 + [self.transact] * 8 + [self.commit_offsets] * 5
         steps += [self.create_and_delete_topic] * 2 + [self.count_words, cluster.clean]
         steps += [self.update_rows, self.update_rows, cluster.clean] * self.has_index
-        steps += [self.count_atomically] * 6 * (len(cluster.brokers) == 1)
+        steps += [*[self.count_atomically] * 6, *[self.copy_counts] * 3] * (len(cluster.brokers) == 1)
         self.rng.shuffle(steps)
         self.cluster = cluster
         with (
@@ -136,12 +136,24 @@ class Workload:
 
         self.report("counted", self.cluster.transact(count))
 
+    def copy_counts(self):
+        copy_counts(self.cluster)
+
     def count_words(self):
         words = [
             (b"w%d" % self.rng.randrange(3000), b"") for _ in range(2000)
         ]  # enough keys for a checkpoint
         self.producer.send_many("words", words).result()
         word_count(self.cluster).run(stop_at_end=True)
+
+
+def copy_counts(cluster):
+    """Copy the new records of the counters' log with `process`, and return all copies."""
+    log = declare_counters(cluster)[1]
+    copies = cluster.declare_topic("count-copies", value=str, partitions=2)
+    group = cluster.consumer_group("count-copier", [log], max_poll_records=1)
+    cluster.process(group, lambda record: record.value, copies, stop_at_end=True)
+    return [record.value for record in copies.read()]
 
 
 def command(root, options, *role):

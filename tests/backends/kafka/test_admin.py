@@ -1,7 +1,5 @@
 """Admin requests when a broker is dead, slow or lagging. The listener acts as the Kafka cluster."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import Counter

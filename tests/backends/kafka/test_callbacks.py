@@ -1,7 +1,5 @@
 """Exceptions from application callbacks must not stop the producer thread in which librdkafka runs them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores without a stream time write their changelogs to Kafka, although librdkafka cannot send the timestamp 0."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

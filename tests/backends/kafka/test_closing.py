@@ -1,7 +1,5 @@
 """A closed connection leaves no librdkafka thread behind, although the application still refers to it."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path

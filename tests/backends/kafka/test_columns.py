@@ -1,7 +1,5 @@
 """Columnar APIs and state stores on a `kafka://` connection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Offset commits to a Kafka cluster, simulated by a listener with injected faults."""
 
-from __future__ import annotations
-
 import pytest
 
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
@@ -49,3 +47,23 @@ def test_commit_is_retried_in_the_next_generation(
                 consumer.commit()
                 assert fault.met == 1
             assert group.offsets() == {TopicPartition("orders", 0): 1}
+
+
+@pytest.mark.parametrize("options", [None, {}, {"group_instance_id": "a"}, {"group_protocol": "consumer"}])
+def test_metadata_is_exact_for_other_clients_and_from_them(options) -> None:
+    tp = TopicPartition("orders", 1)
+    with streamlog.open(":memory:") as cluster, cluster.listen() as listener:
+        cluster.declare_topic("orders", partitions=2).write(b"x", partition=1)
+        with (
+            streamlog.connect(f"kafka://{listener.bootstrap_servers}") as connected,
+            connected.consumer(group_id="g", auto_offset_reset="earliest", **options or {}) as remote,
+            cluster.consumer(group_id="g") as local,
+        ):
+            for text in ("x" * 24, "é" * 20):
+                local.commit({tp: streamlog.OffsetAndMetadata(0, text)})
+                assert remote.committed_metadata(tp) == text
+            remote.assign([tp]) if options is None else remote.subscribe(["orders"])
+            until(lambda: remote.poll(0.1))
+            for text in ('{"batch": 7}', ""):
+                remote.commit({tp: streamlog.OffsetAndMetadata(1, text)})
+                assert local.committed_metadata(tp) == remote.committed_metadata(tp) == text

@@ -1,7 +1,5 @@
 """Consumers of a Kafka cluster that does not always respond. The listener acts as the cluster."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -252,3 +250,37 @@ def test_paused_partition_is_fetched_after_it_is_assigned_again() -> None:
                 assert [record.value for record in consumer.poll(20.0)] == [b"1"]
                 consumer.pause(("t", 0))
                 consumer.unsubscribe()
+
+
+@pytest.mark.parametrize("reset", ["latest", "earliest", "none"])
+def test_consumer_resumes_where_the_logs_diverge(reset: str) -> None:
+    def read(count: int) -> list[bytes]:
+        records: list[Any] = []
+        until(lambda: records.extend(consumer.poll(0.1)) or len(records) >= count)
+        return [record.value for record in records]
+
+    with streamlog.open(":memory:", brokers=3) as cluster, cluster.listen() as listener:
+        orders = cluster.declare_topic("orders", replication_factor=2, config={"min.insync.replicas": 1})
+        leader = orders[0].leader
+        [follower] = set(orders[0].replicas) - {leader}
+        orders.write(b"kept")
+        cluster.brokers[follower].stop()
+        for _ in range(3):
+            orders.write(b"lost")
+        with (
+            streamlog.connect(f"kafka://{listener.bootstrap_servers}") as connected,
+            connected.consumer(auto_offset_reset=reset) as consumer,
+        ):
+            consumer.assign([("orders", 0)])
+            consumer.seek(("orders", 0), 0)
+            read(4)
+            cluster.brokers[leader].stop()
+            cluster.brokers[follower].start()
+            cluster.elect_leaders("orders", election="unclean")
+            for _ in range(3):
+                orders.write(b"new")
+            if reset == "none":
+                with pytest.raises(streamlog.errors.LogTruncationError) as raised:
+                    read(1)
+                consumer.seek(("orders", 0), raised.value.next_offset)
+            assert read(3) == [b"new"] * 3

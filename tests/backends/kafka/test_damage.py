@@ -1,7 +1,5 @@
 """Corrupt batches on a Kafka cluster are reported as they are in process, with or without a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

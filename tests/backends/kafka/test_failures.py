@@ -1,7 +1,5 @@
 """Translation of librdkafka errors to streamlog exceptions."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

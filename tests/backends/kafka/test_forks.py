@@ -1,7 +1,5 @@
 """A forked child reconnects to Kafka, and leaves its parent's librdkafka clients alone."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Describing the consumer groups of a Kafka cluster."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from types import SimpleNamespace
 from typing import Any

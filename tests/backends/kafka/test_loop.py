@@ -4,8 +4,6 @@ This module reruns the tests of `tests/aio` through a listener, which needs no J
 behavior that differs. `tests/integration/kafka/test_loop.py` uses a real Kafka broker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import subprocess

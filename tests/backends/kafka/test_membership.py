@@ -1,7 +1,5 @@
 """Group membership on a Kafka cluster. The listener acts as the cluster."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

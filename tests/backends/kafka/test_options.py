@@ -1,7 +1,5 @@
 """Options that are passed to librdkafka, and options that are rejected first. No broker is needed."""
 
-from __future__ import annotations
-
 import ctypes
 import logging
 from contextlib import suppress
@@ -15,6 +13,7 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 import confluent_kafka
 from confluent_kafka import Consumer, KafkaException, Producer
 
+import streamlog
 from streamlog.backends.kafka.options import (
     CONNECTION,
     KafkaConsumerConfig,
@@ -252,3 +251,32 @@ def test_topic_overrides_keep_options_that_have_no_effect_in_process() -> None:
     for wrong in ({"retention.msx": 1}, {"retention.ms": "soon"}, "retention.ms"):
         with pytest.raises(ConfigError):
             topic_overrides(wrong)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [
+        ("producer", {"max_request_size": 2**31 - 1, "buffer_memory": 2**42, "retry_backoff_max_ms": 10**6}),
+        ("producer", {"linger_ms": 10**6, "request_timeout_ms": 10**6, "delivery_timeout_ms": 2**31 - 1}),
+        (
+            "consumer",
+            {"max_poll_interval_ms": 2**31 - 1, "fetch_max_wait_ms": 10**6, "fetch_max_bytes": 2**31 - 1},
+        ),
+        (
+            "consumer",
+            {
+                "max_partition_fetch_bytes": 2**31 - 1,
+                "session_timeout_ms": 10**7,
+                "max_poll_interval_ms": 10**7,
+            },
+        ),
+    ],
+)
+def test_values_above_the_maxima_of_librdkafka_are_accepted(kind: str, options: dict[str, int]) -> None:
+    with (
+        streamlog.open(":memory:") as cluster,
+        cluster.listen() as listener,
+        streamlog.connect(f"kafka://{listener.bootstrap_servers}") as connected,
+    ):
+        for each in (cluster, connected):
+            getattr(each, kind)(**options).close()

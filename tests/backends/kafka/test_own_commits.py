@@ -1,7 +1,5 @@
 """Waiting for a connection's own commits to become visible, and the time limit for that wait."""
 
-from __future__ import annotations
-
 from streamlog.backends.kafka.own_commits import VISIBILITY_WAIT_MS_MAX, OwnCommits
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime.clock import ManualClock

@@ -1,7 +1,5 @@
 """Producers of a Kafka cluster that stalls or has lost a topic. The listener acts as the cluster."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clients continue after all brokers of a Kafka cluster restart. The listener acts as the cluster."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Run "Processes on other machines" from docs/processes.md: a server, two workers and a sender."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Job queues on `kafka://`, with a listener as the broker. `tests/integration/kafka` has the rules."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

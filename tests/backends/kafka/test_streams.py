@@ -1,7 +1,5 @@
 """Processes or connections share a streams application's tasks while members join, leave or are killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager

@@ -1,21 +1,11 @@
 """Streams applications on a cluster that has ACLs, other processes and Java producers."""
 
-from __future__ import annotations
-
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 
 import pytest
 
 pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
-from confluent_kafka.admin import (
-    AclBinding,
-    AclOperation,
-    AclPermissionType,
-    AdminClient,
-    ResourcePatternType,
-    ResourceType,
-)
 
 import streamlog
 from streamlog import Streams, col, pitfalls
@@ -25,38 +15,8 @@ from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.main_loop import opened
 from streamlog.streams.tasks import checkpoint
+from tests.backends.kafka.privileges import least_privileges
 from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
-
-
-def login(user):
-    return {
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "PLAIN",
-        "sasl.username": user,
-        "sasl.password": "secret",
-    }
-
-
-@contextmanager
-def least_privileges(served, inputs, outputs):
-    """Connect as a user who has only the ACLs of a Kafka Streams application named "app"."""
-    literal = ResourcePatternType.LITERAL
-    prefixed = ResourcePatternType.PREFIXED
-    kinds = (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID)
-    rights = [
-        *((ResourceType.TOPIC, topic, literal, AclOperation.READ) for topic in inputs),
-        *((ResourceType.TOPIC, topic, literal, AclOperation.WRITE) for topic in outputs),
-        *((kind, "app", prefixed, AclOperation.ALL) for kind in kinds),
-    ]
-    acls = [AclBinding(*right[:3], "User:app", "*", right[3], AclPermissionType.ALLOW) for right in rights]
-    users = {"admin": "secret", "app": "secret"}
-    with served.listen(users=users, super_users=["admin"], allow_everyone_if_no_acl_found=False) as listener:
-        admin = AdminClient({"bootstrap.servers": listener.bootstrap_servers, **login("admin")})
-        for created in admin.create_acls(acls).values():
-            created.result()
-        del admin
-        with streamlog.connect(f"kafka://{listener.bootstrap_servers}", config=login("app")) as cluster:
-            yield cluster
 
 
 @pytest.fixture

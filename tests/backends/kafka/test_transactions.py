@@ -1,7 +1,5 @@
 """Transactions on a Kafka cluster, simulated by a listener with injected faults."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any

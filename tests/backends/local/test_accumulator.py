@@ -3,8 +3,6 @@
 `test_producer.py` and `test_producer_batch.py` cover the behavior that users see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that fetching gives the same records and metrics with and without the C extension."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, suppress
 from itertools import cycle
 from operator import attrgetter

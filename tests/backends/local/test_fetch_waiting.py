@@ -1,7 +1,5 @@
 """Tests for `fetch_min_bytes`, `fetch_max_wait_ms` and `fetch_max_bytes` (KIP-74), on a manual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

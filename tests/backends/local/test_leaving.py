@@ -1,7 +1,5 @@
 """Tests that a member that has left its group stays removed when the coordinator fails."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

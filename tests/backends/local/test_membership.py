@@ -3,8 +3,6 @@
 One thread polls all members, unless a test says otherwise.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

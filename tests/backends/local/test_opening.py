@@ -1,7 +1,5 @@
 """Tests for the state of a directory after an interrupted open or close, or a power loss."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 tests/integration/test_readers.py covers reading from another process.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """State stores opened through a read-only cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import streamlog

@@ -1,7 +1,5 @@
 """Tests for producing to a replicated cluster: acks, errors, and reporting each result exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

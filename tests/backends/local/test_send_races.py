@@ -8,8 +8,6 @@ In every interleaving, each record is written once, each thread's records stay i
 reports its own record's offset.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests for SyncGroup, which any thread may send: the leader's has the assignments, the others' none."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Cluster, Consumer

@@ -1,7 +1,5 @@
 """Tests that each transaction has exactly one identity, even if its begin or end is interrupted."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The metadata log: the image is the fold of what is committed, and only the current controller writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

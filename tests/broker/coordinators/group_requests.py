@@ -1,7 +1,5 @@
 """A broker with a manual clock, and the requests of group members."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

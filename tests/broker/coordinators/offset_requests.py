@@ -1,7 +1,5 @@
 """Requests that commit and fetch the offsets of a group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.backends.local.admin import brokers_of

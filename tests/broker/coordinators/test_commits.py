@@ -1,7 +1,5 @@
 """Offset commits in the coordinator: what is stored, what is rejected, and the effect of interrupts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

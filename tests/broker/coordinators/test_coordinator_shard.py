@@ -1,7 +1,5 @@
 """A machine's state becomes visible only once its records are replicated, and is never rolled back."""
 
-from __future__ import annotations
-
 import gc
 from types import SimpleNamespace
 from typing import Any

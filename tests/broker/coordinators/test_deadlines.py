@@ -1,7 +1,5 @@
 """The deadline queue of hosted machines: ordering, rescheduling, and due entries that stay queued."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Deleting a topic also deletes the offsets that an open transaction holds for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """The last records of a transaction and its commit are written atomically in one turn."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The group coordinator: loading, parked requests, deadlines, checkpoints, deletion, expiry and closing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch

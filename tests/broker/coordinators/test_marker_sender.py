@@ -1,7 +1,5 @@
 """Transaction markers are written despite broker crashes, and never before the decision is replicated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -275,7 +273,7 @@ def test_decided_transaction_is_completed_after_reopening(
         opening(cluster, peers)
         assert not cluster.housekeeping.has_loaded_unfinished
 
-    monkeypatch.setattr(lifecycle, "open_peers", watched)
+    monkeypatch.setattr("streamlog.cluster.peers.open_peers", watched)
     for number in range(3):
         simulation = Simulation(number)
         with streamlog.open(tmp_path / "c", brokers=3, sync="off", runtime=simulation) as cluster:

@@ -1,7 +1,5 @@
 """The heartbeat thread: scheduling, member errors, and stalls of the thread itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.broker.coordinators.deadlines import LATE_MS_MAX

@@ -1,7 +1,5 @@
 """Transactional offset commits in the offsets topic: pending state, markers, reloading and checkpoints."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

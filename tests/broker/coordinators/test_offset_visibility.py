@@ -1,7 +1,5 @@
 """A reader that sees a transaction's offsets also finds its records below the high watermark."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 

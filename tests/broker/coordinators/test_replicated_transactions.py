@@ -1,7 +1,5 @@
 """A transactional ID is reported only by its coordinator, and only with its replicated state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A new kind of coordinator needs only its rules and records, as this counter coordinator shows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -3,13 +3,9 @@
 The user-visible behavior is tested in tests/client/transactions/test_transactions.py.
 """
 
-from __future__ import annotations
-
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Thread
-from types import ModuleType
 
 import msgspec
 import pytest
@@ -233,17 +229,17 @@ def test_concurrent_first_accesses_get_the_same_coordinator(
 ) -> None:
     found = []
 
-    class Importing(ModuleType):
-        @property
-        def TransactionCoordinator(self) -> type:
-            if not found:
-                found.append(None)
-                other = Thread(target=lambda: found.append(cluster.broker.coordinators.transactions))
-                other.start()
-                other.join()
-            return transaction_coordinator.TransactionCoordinator
+    def create_after_another_thread(broker):
+        if not found:
+            found.append(None)
+            other = Thread(target=lambda: found.append(cluster.broker.coordinators.transactions))
+            other.start()
+            other.join()
+        return transaction_coordinator.TransactionCoordinator(broker)
 
-    monkeypatch.setitem(sys.modules, transaction_coordinator.__name__, Importing("importing"))
+    monkeypatch.setattr(
+        "streamlog.broker.coordinators.host.TransactionCoordinator", create_after_another_thread
+    )
     assert cluster.broker.coordinators.transactions is found[1]
 
 

@@ -1,7 +1,5 @@
 """`transaction.state.log.min.isr` with streamlog's own clients. `tests/laws/faults` compares it with Kafka."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

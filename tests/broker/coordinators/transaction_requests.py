@@ -1,7 +1,5 @@
 """The requests of a transactional producer."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.broker.requests import api

@@ -1,7 +1,5 @@
 """How brokers count requests. The reported values are tested in tests/spec/test_metrics.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import errors

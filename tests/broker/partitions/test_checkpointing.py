@@ -1,7 +1,5 @@
 """Folds are checkpointed outside of turns, so a turn writes a bounded amount however large the fold is."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from pathlib import Path

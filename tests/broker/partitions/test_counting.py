@@ -1,7 +1,5 @@
 """Counting records in logs that have more offsets than records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Deleting logs in slices, fairly across partitions, and on a nearly full store."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

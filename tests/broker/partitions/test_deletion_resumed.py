@@ -1,7 +1,5 @@
 """A reassigned replica whose deletion was interrupted by a crash does not return with records missing."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """When unsynced commits are flushed to disk: the topic options flush.messages and flush.ms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

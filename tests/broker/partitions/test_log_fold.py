@@ -1,7 +1,5 @@
 """The fold of a compacted log, and its checkpoint in pieces."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

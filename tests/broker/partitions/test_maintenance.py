@@ -1,7 +1,5 @@
 """Maintenance requests: their effect on a partition, and that stale requests are ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Admission of batches, views, and loading from a checkpoint."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Producer state and its checkpoints: the loaded state always equals the fold of the log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Produce requests: topic rules, responses, and no loss or duplication under interrupts."""
 
-from __future__ import annotations
-
 import builtins
 import gc
 import weakref

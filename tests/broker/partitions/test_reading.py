@@ -1,7 +1,5 @@
 """Reads, which run concurrently with turns."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 The effects of markers are tested in tests/spec.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Followers copy a series of records in one fetch, unless a client needs them."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog
@@ -94,9 +92,9 @@ def test_read_in_the_owner_of_a_shared_directory_ends_the_delay(no_timer, tmp_pa
     timeouts = {"replica_fetch_wait_max_ms": 600_000, "replica_lag_time_max_ms": 1_200_000}
     with streamlog.open(tmp_path / "data", brokers=3, sync="off", shared=True, **timeouts) as cluster:
         trips = cluster.create_topic("trips", replication_factor=3)
-        send_series(cluster)
-        assert end_offsets(cluster)[1] < RECORDS
-        assert len(list(trips.read())) == RECORDS
+        trips.write(b"first")
+        end_offset = delay_series(cluster)
+        assert len(list(trips.read())) == end_offset
 
 
 def test_read_does_not_wait_for_a_slow_follower(no_timer, cluster):

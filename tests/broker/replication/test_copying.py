@@ -1,7 +1,5 @@
 """The follower's side of replication: appending fetched data and ignoring stale responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """DeleteRecords is acknowledged once all live replicas have deleted the records."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scheduling follower fetches: waiting callers, fetcher threads and the watchdog."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A failure to replicate one partition does not affect the follower's other partitions."""
 
-from __future__ import annotations
-
 import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.storage.env import Environment

@@ -1,7 +1,5 @@
 """ISR proposals: the leader resends them until the controller responds, and handles rejections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The network between brokers: partitions, delays, message loss and argument validation."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

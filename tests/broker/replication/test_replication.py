@@ -1,7 +1,5 @@
 """Replication guarantees under crashes, stops, pauses and reassignments, tested in virtual time."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Maintenance with several brokers: deletion, retention, compaction, reassignment and adding a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

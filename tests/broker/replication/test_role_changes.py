@@ -1,7 +1,5 @@
 """Races in changes of roles, epochs and leases, minimized from failures in simulation runs."""
 
-from __future__ import annotations
-
 from threading import Thread
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The broker's request and response types: immutable values with Kafka's constants and defaults."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

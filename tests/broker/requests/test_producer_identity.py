@@ -1,7 +1,5 @@
 """Producer sequence numbers: how they are predicted, assigned and reassigned."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from streamlog.broker.requests.producer_identity import PRODUCER_EPOCH_MAX, ProducerIdentity

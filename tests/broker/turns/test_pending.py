@@ -1,7 +1,5 @@
 """Pending requests and the turns that complete them."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.broker.turns.pending import Pending, Turn, chain

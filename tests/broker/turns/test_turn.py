@@ -1,7 +1,5 @@
 """Turns: batching, deferral, failures, inbox capacity, stopping, and interrupts at every bytecode."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

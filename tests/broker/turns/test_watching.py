@@ -1,7 +1,5 @@
 """Watchers wait for notifications from their sources without missing any."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

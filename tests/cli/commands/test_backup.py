@@ -1,7 +1,5 @@
 """`streamlog backup`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

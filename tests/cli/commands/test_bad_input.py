@@ -1,7 +1,5 @@
 """A file is imported correctly or the command fails, and the run after a repair copies exactly what is missing."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os
@@ -225,13 +223,13 @@ def test_carriage_returns_are_removed_unless_the_file_was_begun_with_them(cli, f
 
 def test_lines_that_end_in_carriage_returns_are_not_one_record(cli):
     save("a.jsonl", LINES.replace("\n", "\r"))
-    result = cli("connect", "./in", "t")
+    result = cli("connect", "./in", "t", "--format", "text")
     assert result.code == 1 and "tr '\\r' '\\n'" in result.err
 
 
 def test_changed_format_needs_a_new_topic_or_append(cli):
     save("a.jsonl", LINES)
-    assert cli("connect", "./in", "t").code == 0
+    assert cli("connect", "./in", "t", "--format", "text").code == 0
     save("b.jsonl", '{"item": "jam", "units": 1}\n')
     result = connect(cli, "a.jsonl")
     assert result.code == 1 and "--append" in result.err and len(rows(cli)) == 3

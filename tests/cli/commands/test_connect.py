@@ -1,7 +1,5 @@
 """`streamlog connect`."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

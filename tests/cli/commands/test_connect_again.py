@@ -1,7 +1,5 @@
 """Running `streamlog connect` again with other paths, after a move, and after `reset` or `delete`."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

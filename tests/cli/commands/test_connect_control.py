@@ -1,7 +1,5 @@
 """`streamlog connect status`, `pause` and related commands, which control another process's connectors."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

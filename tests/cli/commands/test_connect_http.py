@@ -1,7 +1,5 @@
 """Nightly imports of a JSON API: every reader of the topic gets each item once, in its current version."""
 
-from __future__ import annotations
-
 import csv
 import json
 import sqlite3
@@ -39,8 +37,7 @@ def load(cli, tmp_path, monkeypatch):
 
         server.answer = answer
         result = cli("connect", f"{server.url}/?{query}", "t", "--offset-parameter", "skip", "--json", *flags)
-        assert result.code == 0, result
-        return result.json[0]["records"]
+        return result.err if result.code else result.json[0]["records"]
 
     with serving() as server:
         yield load
@@ -101,10 +98,23 @@ def test_other_url_repeats_no_item(cli, store, load, query, is_declared):
     "query",
     ["region={}", "from_account=1234567{}", "date=2027-01-0{}", "start=2027-01-0{0}&end=2027-01-0{0}"],
 )
-def test_other_list_may_use_the_same_ids(cli, load, query):
-    for n in (1, 2, 1, 2):
-        load([{"id": 1, "n": n}], query.format(n), "--id", "id")
-    assert in_sql(cli) == [1, 2]
+@pytest.mark.parametrize("keeps_both", [False, True])
+def test_changed_item_from_another_query_stops_the_command(cli, load, query, keeps_both):
+    assert load([{"id": 1, "n": 1}], query.format(1), "--id", "id") == 1
+    changed = [{"id": 1, "n": 2}], query.format(2), "--id", "id"
+    error = load(*changed)
+    assert "--append" in error and in_sql(cli) == [1]
+    if not keeps_both:
+        assert cli(*error.split("`")[1].split()[1:]).code == 0
+    assert [load(*changed, *["--append"] * keeps_both) for _ in range(2)] == [1, 0]
+    assert in_sql(cli) == ([1, 2] if keeps_both else [2])
+
+
+def test_changed_line_of_an_order_stops_the_command_but_a_new_line_does_not(load):
+    lines = [{"id": 1, "line": line, "n": 1} for line in (1, 2, 3)]
+    assert load(lines[:2], "build=1", "--id", "id,line") == 2
+    assert load(lines, "build=2", "--id", "id,line") == 1
+    assert "count twice" in load([lines[0], lines[1] | {"n": 2}], "build=3", "--id", "id,line")
 
 
 @pytest.mark.parametrize("query", ["", "since=2027-01-0{}"])
@@ -127,3 +137,11 @@ def test_filled_topic_becomes_a_table_only_for_a_field_that_names_a_version(cli,
     load([{"id": 1, field: 1, "n": 1}], "", "--id", "id")
     load([{"id": 1, field: 2, "n": 2}], "", "--id", f"id,{field}")
     assert in_sql(cli) == expected
+
+
+def test_false_alarm_about_pages_is_ended_by_the_flag_that_it_names(cli):
+    with serving(lambda request: (200, {}, b'{"rows": [{"n": 1}], "order": {"total": 59}}')) as server:
+        words = "connect", server.url, "t", "--items", "rows"
+        assert '--next-page ""' in cli(*words).err
+        assert cli(*words, "--next-page", "").code == 0
+    assert in_sql(cli) == [1]

@@ -1,7 +1,5 @@
 """Key columns, Parquet input, arrays inside JSON documents, and log lines as rows."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import sqlite3

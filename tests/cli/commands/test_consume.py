@@ -1,7 +1,5 @@
 """`streamlog consume`: start and end positions, output and commits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`streamlog dump`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

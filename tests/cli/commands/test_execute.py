@@ -1,7 +1,5 @@
 """`streamlog exec` runs a command with a temporary cluster, as a shell would run it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -82,3 +80,16 @@ def test_command_gets_each_signal_once_while_the_cluster_runs(has_terminal: bool
         assert (process.stdout.read(), process.wait()) == (b"", 5)
     for descriptor in descriptors:
         os.close(descriptor)
+
+
+@pytest.mark.parametrize(("flags", "replicas"), [([], 3), (["--config", "default.replication.factor=1"], 1)])
+def test_three_brokers_mean_three_replicas(cli: Any, flags: list[str], replicas: int) -> None:
+    pytest.importorskip("confluent_kafka")
+    program = (
+        "import os, streamlog\n"
+        "with streamlog.connect('kafka://' + os.environ['KAFKA_BOOTSTRAP_SERVERS']) as cluster:\n"
+        "    replicas = cluster.create_topic('orders').replication_factor\n"
+        "raise SystemExit(replicas)"
+    )
+    done = cli("exec", "--brokers", "3", *flags, "--", sys.executable, "-c", program, bare=True)
+    assert done.code == replicas

@@ -1,7 +1,5 @@
 """`streamlog groups`."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Percentiles by nearest rank."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.cli.commands.latencies import Latencies

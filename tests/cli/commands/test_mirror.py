@@ -1,7 +1,5 @@
 """`streamlog mirror`."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

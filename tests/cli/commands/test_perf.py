@@ -1,7 +1,5 @@
 """`streamlog perf`: its output has the format of Kafka's tools and reports correct figures."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
@@ -122,3 +120,15 @@ def test_partitions_that_an_existing_topic_lacks_are_reported(cli: Any, command:
     done = cli(*run, "--partitions", "8")
     assert done.code == 0
     assert "--partitions 8 is ignored, because topic 'perf' already exists with --partitions 2" in done.err
+
+
+@pytest.mark.parametrize("command", ["produce", "e2e"])
+@pytest.mark.parametrize(("flags", "replicas"), [([], 3), (["--replication-factor", "1"], 1)])
+def test_three_brokers_mean_three_replicas(
+    cli: Any, tmp_path: Any, command: str, flags: list[str], replicas: int
+) -> None:
+    path = str(tmp_path / "replicated")
+    words = ["perf", command, "--records", "5", "--brokers", "3", "--sync", "off", "--dir", path]
+    assert cli(*words, *flags, bare=True).code == 0
+    with streamlog.open(path, mode="r") as cluster:
+        assert cluster.topic("perf").replication_factor == replicas

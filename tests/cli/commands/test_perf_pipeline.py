@@ -1,7 +1,5 @@
 """Tests for `streamlog perf pipeline` and `streamlog perf compare`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`streamlog produce`, and round trips of bytes through `produce` and `consume`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

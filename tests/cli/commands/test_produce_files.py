@@ -1,7 +1,5 @@
 """`streamlog produce` with CSV, with JSON that resembles records, and with overlong lines."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any
@@ -97,6 +95,10 @@ def test_readings_with_only_record_fields(cli: Any) -> None:
     assert "--no-envelopes" in cli("produce", "a", *flags, stdin=b'{"timestamp":7,"value":21.5}').err
     assert cli("produce", "b", *flags, "--no-envelopes", stdin=reading.encode()).err == ""
     assert records(cli, "b") == [(reading, None)]
+    cli("produce", "b", *flags, stdin=b'{"topic":"hall","value":21.5,"timestamp":7}').failed(
+        1, "--no-envelopes"
+    )
+    assert len(records(cli, "b")) == 1
 
 
 def test_overlong_line_is_rejected_before_its_end(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:

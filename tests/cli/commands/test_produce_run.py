@@ -1,7 +1,5 @@
 """Real-world input files become the intended records, and a failed run reports exactly what it wrote."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -1,7 +1,5 @@
 """`streamlog queues`, and the maintenance commands on a directory with queues."""
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 from itertools import count
@@ -177,5 +175,5 @@ def test_jobs_are_printed_while_they_are_read(cli: Any, store: str, options: tup
             raise StreamlogError("too late")
         return described(job)
 
-    with mock.patch.object(listings, "described_job", fail_late):
+    with mock.patch("streamlog.cli.commands.queues.described_job", fail_late):
         assert cli("queues", "jobs", "q", *options).text.count("waiting") == 1_200

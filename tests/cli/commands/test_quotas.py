@@ -1,7 +1,5 @@
 """`streamlog quotas`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import streamlog

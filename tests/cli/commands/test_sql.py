@@ -1,7 +1,5 @@
 """`streamlog sql`."""
 
-from __future__ import annotations
-
 import csv
 import io
 import signal

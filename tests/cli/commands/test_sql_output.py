@@ -1,7 +1,5 @@
 """SQL result tables on narrow terminals."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.cli.commands.sql_output import narrow

@@ -1,7 +1,5 @@
 """The prompt of `streamlog sql`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

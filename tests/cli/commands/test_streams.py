@@ -1,7 +1,5 @@
 """`streamlog streams`: running a program's applications in one process or in several workers."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

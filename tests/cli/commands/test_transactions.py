@@ -1,7 +1,5 @@
 """`streamlog transactions`, and how `consume` and `dump` show transactions."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

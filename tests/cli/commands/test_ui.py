@@ -1,7 +1,5 @@
 """`streamlog ui` and `streamlog serve --ui`."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

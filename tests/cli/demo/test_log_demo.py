@@ -1,7 +1,5 @@
 """`streamlog demo`: its output, its final check, and that the check can fail."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`streamlog demo ui` runs a shop that has something for every view, and stops cleanly."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

@@ -1,7 +1,5 @@
 """Record input and output formats."""
 
-from __future__ import annotations
-
 import json
 import re
 from argparse import ArgumentTypeError

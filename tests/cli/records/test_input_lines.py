@@ -1,7 +1,5 @@
 """Splitting input into lines loses no bytes, regardless of chunk boundaries."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

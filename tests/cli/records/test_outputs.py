@@ -1,7 +1,5 @@
 """Output to stdout, and to one file per key that is never outside the output directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

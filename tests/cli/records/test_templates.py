@@ -1,7 +1,5 @@
 """Output templates: fields and literal text, reproduced byte for byte."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Arrow export of records that have CSV column types."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time

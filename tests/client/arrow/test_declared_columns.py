@@ -1,7 +1,5 @@
 """`to_arrow` of a declared topic's handle."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, date, datetime

@@ -1,7 +1,5 @@
 """Tests for reading topics as Arrow tables, and for passing them to DuckDB, Polars and pandas."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import nullcontext
 from datetime import UTC, datetime

@@ -19,6 +19,6 @@ def test_only_a_copy_for_all_readers_is_a_row_unless_it_is_skipped(policy, rows)
         group = cluster.consumer_group("g", ["t"])
         group.run(reject, on_error=connectors.dead_letters(cluster, "letters"), stop_at_end=True)
         connectors.resend(cluster, "letters")
-        assert topic.to_arrow()["n"].to_pylist() == rows
-        assert topic.to_arrow(skip_resent=True)["n"].to_pylist() == [1]
-        assert topic.arrow_batches(skip_resent=True).read_all()["n"].to_pylist() == [1]
+        assert topic.to_arrow(latest=False)["n"].to_pylist() == rows
+        assert topic.to_arrow(latest=False, skip_resent=True)["n"].to_pylist() == [1]
+        assert topic.arrow_batches(latest=False, skip_resent=True).read_all()["n"].to_pylist() == [1]

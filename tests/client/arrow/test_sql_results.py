@@ -1,7 +1,5 @@
 """SQL results have their declared types in Arrow, DuckDB, polars and pandas."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `Cluster.backup` and `ReaderCluster.backup`, which copy a running cluster atomically."""
 
-from __future__ import annotations
-
 import os
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Tests for broker handles: lookup by ID, stopping and starting, and restrictions outside the owner."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from typing import Any

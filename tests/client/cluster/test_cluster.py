@@ -1,7 +1,5 @@
 """Tests for opening, sharing and closing clusters, and for creating their topics and clients."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 import re

@@ -1,7 +1,5 @@
 """Tests that invalid multi-broker operations raise errors that give the value, the limits and the fix."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

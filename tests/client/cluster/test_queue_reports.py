@@ -1,7 +1,5 @@
 """The metrics of job queues, and their time limit."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

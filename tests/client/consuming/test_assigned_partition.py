@@ -1,7 +1,5 @@
 """Tests for the position, buffer and fetch offset invariants of an assigned partition."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

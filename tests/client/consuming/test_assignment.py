@@ -1,7 +1,5 @@
 """Tests for `checked_topics` and partition assignment. `test_membership.py` covers groups."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for manual and automatic offset commits."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from asyncio import CancelledError

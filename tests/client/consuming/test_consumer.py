@@ -1,7 +1,5 @@
 """Tests for polling, iteration, positions and errors while reading."""
 
-from __future__ import annotations
-
 import struct
 import threading
 import time

@@ -1,7 +1,5 @@
 """Tests for interrupting and closing a consumer, including from a signal handler."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator

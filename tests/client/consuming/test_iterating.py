@@ -1,7 +1,5 @@
 """Tests that iteration yields the same records with and without the C extension, whatever the body does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for querying offsets and for seeking (positions.py, offsets.py)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

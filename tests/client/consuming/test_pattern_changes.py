@@ -1,7 +1,5 @@
 """Replacing a subscription pattern while the cluster's topics stay the same."""
 
-from __future__ import annotations
-
 import re
 
 from streamlog import Cluster, TopicPartition

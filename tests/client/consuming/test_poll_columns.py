@@ -1,7 +1,5 @@
 """Tests that `poll_columns` returns the same data as `poll`, for any log content and any mix of reads."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -71,10 +71,11 @@ def test_every_record_is_reached_once_despite_errors(kind, way, tmp_path):
             with suppress(ValueError):
                 for record in consumer.poll(1):
                     seen.append(record)
-                    if record.value % 7 == 3:
+                    if record.value % 7 == 3 and getattr(record, "delivery_count", 1) == 1:
                         raise ValueError
-    assert sorted(record.value for record in seen) == ALL
-    assert {getattr(record, "delivery_count", 1) for record in seen} == {1}
+    retried = [record.value for record in seen if getattr(record, "delivery_count", 1) > 1]
+    assert sorted(retried) == [value for value in ALL if value % 7 == 3 and way == "queue"]
+    assert sorted(record.value for record in seen) == sorted(ALL + retried)
 
 
 def transaction(cluster, consumer):
@@ -176,8 +177,9 @@ def test_unread_jobs_return_without_an_attempt(cluster, step):
             consumer.commit()
     counts = []
     queue.run(lambda job: counts.append(job.delivery_count), stop_at_end=True)
-    # Closing releases the jobs that the loop has reached, but that are not accepted yet.
-    assert sorted(counts) == {"poll": [1] * 13 + [2], "commit": [1] * 14, "close": [1] * 14 + [2] * 5}[step]
+    # The job at which a loop was left is released. Closing releases all that it has reached.
+    released = {"poll": 2, "commit": 1, "close": 5}[step]
+    assert sorted(counts) == [1] * (13 if step == "poll" else 14) + [2] * released
 
 
 def test_explicit_mode_requires_only_the_jobs_that_were_reached(cluster):
@@ -202,7 +204,7 @@ def test_asyncio_loop_is_put_back(kind, wrap, tmp_path):
 
     with streamlog.open(tmp_path) as cluster:
         fill(cluster)
-    assert asyncio.run(main()) == 15
+    assert asyncio.run(main()) == 15 + (kind == "share_group")  # it releases the fifth job
 
 
 def test_list_is_copied_and_pickled_as_a_plain_list(cluster):

@@ -1,7 +1,5 @@
 """Tests that records that were returned but not committed are redelivered after a transaction aborts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -102,7 +102,7 @@ class Cents:
 def test_changed_value_is_rejected(cluster, value):
     topic = cluster.declare_topic("t", value=type(value))
     with pytest.raises(
-        SerializationError, match=r"field 'x'.*private.*compare=False.*exclude=True"
+        SerializationError, match=r"field 'x'.*remove it from the class.*exclude=True"
     ) as caught:
         send(cluster, topic, value)
     assert "hunter2" not in f"{caught.value} {caught.value.facts}" and values(topic) == []

@@ -1,7 +1,5 @@
 """`create_topic(..., exist_ok=True)` on a topic that has been altered."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

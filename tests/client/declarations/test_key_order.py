@@ -1,7 +1,5 @@
 """A table whose composite keys were imported before its declaration keeps their order of fields."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass

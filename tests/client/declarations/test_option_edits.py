@@ -148,3 +148,41 @@ def test_topic_on_kafka_is_not_altered(tmp_path):
         retention(cluster, "1h")
         with pytest.raises(TopicAlreadyExistsError, match="alter_config"):
             retention(cluster, "2h")
+
+
+@pytest.mark.parametrize("option", ["retention_ms", "retention_bytes"])
+def test_declaration_must_repeat_or_remove_a_stated_retention(cluster, option):
+    declare(cluster, **{option: 5_000_000})
+    with pytest.raises(
+        TopicAlreadyExistsError, match=rf"repeat {option}=5000000.*{option}=-1.*every program"
+    ):
+        declare(cluster)
+    declare(cluster, **{option: -1})
+    assert declare(cluster).config[option.replace("_", ".")] == "-1"
+
+
+def test_retention_from_elsewhere_may_be_omitted_until_a_declaration_states_it(cluster):
+    cluster.create_topic("t", 2, retention_ms=HOUR, cleanup_policy="compact,delete")
+    assert declare(cluster).config["retention.ms"] == retention(cluster, HOUR) == HOUR
+    with pytest.raises(TopicAlreadyExistsError, match="repeat retention_ms"):
+        declare(cluster)
+    cluster.topic("t").alter_config(retention_ms="2h")
+    assert declare(cluster).config["retention.ms"] == "7200000"
+
+
+def test_program_from_before_a_retention_starts_for_a_day(cluster, clock):
+    declare(cluster).alter_config(retention_ms=HOUR, cleanup_policy="compact,delete")
+    retention(cluster, HOUR)
+    clock.advance("23h")
+    retention(cluster, HOUR)
+    declare(cluster)
+    clock.advance("2h")
+    with pytest.raises(TopicAlreadyExistsError, match="repeat retention_ms"):
+        declare(cluster)
+
+
+def test_reader_may_omit_a_retention(tmp_path):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        retention(cluster, HOUR)
+    with streamlog.open(tmp_path, mode="r") as reader:
+        assert declare(reader).items() == []

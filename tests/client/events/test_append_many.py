@@ -6,18 +6,15 @@ from contextvars import Context
 import pytest
 
 from streamlog import Record
-from streamlog.broker.requests.conditional_batches import CONDITIONAL, LISTED
-from streamlog.client.services.appender import Appender
+from streamlog.client.producing.committer import Committer
 from streamlog.errors import (
     ConfigError,
-    InvalidRecordError,
     RecordTooLargeError,
     SerializationError,
     StreamlogTimeoutError,
     UnsupportedOperationError,
     VersionConflictError,
 )
-from streamlog.format.batch import seal_columnar
 from tests.support.backend_kinds import cluster_of_kind
 
 
@@ -52,9 +49,9 @@ def test_leader_rejects_all_if_any_key_has_changed(cluster, monkeypatch, changed
     def append_after_another_writer(*arguments):
         monkeypatch.undo()
         store.append(changed, ["other"])
-        return Appender.append(*arguments)
+        return Committer.commit(*arguments)
 
-    monkeypatch.setattr(Appender, "append", append_after_another_writer)
+    monkeypatch.setattr(Committer, "commit", append_after_another_writer)
     with pytest.raises(VersionConflictError) as raised:
         store.append_many({"a": [1], "b": [2]}, expected={"a": 0, "b": 0, "only checked": 0})
     assert (raised.value.key, raised.value.expected, raised.value.actual) == (changed, 0, 1)
@@ -78,9 +75,6 @@ def test_invalid_calls_store_nothing(cluster):
     for second in ({"b": {"cents": 1}}, {"b": [object()]}, {None: [1]}):
         with pytest.raises(SerializationError):
             store.append_many({"a": [1], **second})
-    unlisted = seal_columnar([b"a"], [b"1"], timestamps=1).with_offsets(LISTED, CONDITIONAL)
-    with pytest.raises(InvalidRecordError, match="list of versions"):
-        Appender(cluster).append("ledger", 0, unlisted, 60_000)
     assert store.read("a") == []
     with pytest.raises(UnsupportedOperationError, match="partitions=1"):
         cluster.event_store("wide", partitions=2).append_many({b"a": [b"1"]})

@@ -1,7 +1,5 @@
 """Reading and appending, in an owner and in a guest."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
@@ -12,8 +10,8 @@ from google_crc32c import value as crc32c
 
 import streamlog
 from streamlog import Record, connectors, serde
-from streamlog.broker.requests.conditional_batches import partition_of
-from streamlog.client.services import appender
+from streamlog.broker.requests.event_keys import partition_of
+from streamlog.client.producing import committer
 from streamlog.client.services.internals import backend_of
 from streamlog.cluster import lifecycle
 from streamlog.errors import (
@@ -197,7 +195,7 @@ def test_append_waits_for_an_open_transaction_on_its_key(cluster, monkeypatch, c
         return ConcurrentTransactionsError(*arguments, **facts)
 
     monkeypatch.setattr("streamlog.broker.partitions.event_stores.ConcurrentTransactionsError", rejection)
-    monkeypatch.setattr(appender, "BACKOFF_MS", 50)
+    monkeypatch.setattr(committer, "BACKOFF_MS", 50)
     with cluster.producer(transactional_id="t", **SERDES) as producer, ThreadPoolExecutor(1) as pool:
         with producer.transaction() as transaction:
             producer.send("accounts", 1, key="a").result()

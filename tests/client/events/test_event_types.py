@@ -1,7 +1,5 @@
 """Typed events: unions, subclasses, and events that could not be read back."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Literal
 

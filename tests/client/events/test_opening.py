@@ -1,7 +1,5 @@
 """Turning topics into event stores, the changes that are then rejected, and their maintenance."""
 
-from __future__ import annotations
-
 import pytest
 from google_crc32c import value as crc32c
 
@@ -10,7 +8,7 @@ from streamlog import Cancellation
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.key_indexes import KeyIndexes
 from streamlog.broker.requests.api import TruncateTail
-from streamlog.broker.requests.conditional_batches import partition_of
+from streamlog.broker.requests.event_keys import partition_of
 from streamlog.client.declarations.indexing import index_progress
 from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.services.internals import backend_of

@@ -137,16 +137,16 @@ def test_undecodable_record_is_left_out(cluster, run_batches):
     assert (len(seen), report.skipped, lag(cluster)) == (6, 1, 0)
 
 
-@pytest.mark.parametrize(("failed_group", "count"), [("g", 8), ("other", 4)])
-def test_resent_copies_reach_only_their_group(cluster, run_batches, failed_group, count):
+@pytest.mark.parametrize("failed_group", ["g", "other"])
+def test_resent_copies_reach_only_their_group(cluster, run_batches, failed_group):
     send(cluster, 2)
     group = cluster.consumer_group(failed_group, "orders")
     group.run(fail, dead_letters="dead", stop_at_end=True)
     connectors.resend(cluster, "dead")
-    group.reset_offsets("earliest")
     seen = []
     run_batches(seen.extend)
-    assert len(seen) == count and lag(cluster) == 0 and not any(record.headers for record in seen)
+    assert sorted(record.offset for record in seen) == ([2, 2, 3, 3] if failed_group == "g" else [0, 0, 1, 1])
+    assert lag(cluster) == 0 and not any(record.headers for record in seen)
 
 
 def test_stop_ends_the_wait_for_a_retry(cluster):

@@ -1,7 +1,5 @@
 """Tests for the public consumer group handle: lag, offsets, resets and members."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

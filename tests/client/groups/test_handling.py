@@ -1,7 +1,5 @@
 """Tests for `group.run(handler)`: per-partition order, commits after the handler, stopping and errors."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Tests that `cluster.process` commits output and offsets together, despite errors and failures."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading
@@ -16,11 +14,15 @@ from streamlog import Record
 from streamlog.backends.local import transaction_manager
 from streamlog.backends.local.transaction_manager import call_transaction
 from streamlog.broker.requests.api import EndTxn
+from streamlog.broker.requests.commits import Commit
+from streamlog.client.groups import poll_commits, processing
 from streamlog.client.groups.processing import results_of
+from streamlog.client.producing.committer import Committer
 from streamlog.client.services.internals import processing_producer
 from streamlog.errors import (
     ConfigError,
     DeserializationError,
+    IllegalGenerationError,
     InvalidRecordError,
     RecordTooLargeError,
     SerializationError,
@@ -279,8 +281,9 @@ def test_error_commits_only_processed_records(
     assert values(cluster) == EVERYTHING
 
 
+@pytest.mark.parametrize("route", ["commit", "transaction", "transaction after the handler"])
 def test_nothing_is_lost_if_the_commit_after_an_error_fails(
-    cluster: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: Any, monkeypatch: pytest.MonkeyPatch, route: str
 ) -> None:
     """The worker seeks back to the failed record, the commit aborts, and the whole poll is redelivered."""
     failed: list[bytes] = []
@@ -297,7 +300,19 @@ def test_nothing_is_lost_if_the_commit_after_an_error_fails(
             raise TransactionAbortableError("not this time")
         return call_transaction(backend, transactional_id, event, timeout_ms)
 
+    def refusing(committer: Committer, commit: Commit, timeout_ms: int) -> Any:
+        if commit.offsets and len(failed) == 1:
+            failed.append(b"refused")
+            raise IllegalGenerationError("not this time")
+        return send_commit(committer, commit, timeout_ms)
+
+    send_commit = Committer.commit
+    monkeypatch.setattr(Committer, "commit", refusing)
     monkeypatch.setattr(transaction_manager, "call_transaction", rejecting)
+    if route == "transaction":
+        monkeypatch.setattr(processing, "can_commit", lambda cluster: False)
+    elif route != "commit":
+        monkeypatch.setattr(poll_commits, "COMMIT_BYTES_MAX", 0)
     cluster.process(cluster.consumer_group("g", ["in"]), handler, "out", stop_at_end=True)
     assert failed == [b"100", b"refused"] and values(cluster) == EVERYTHING
 
@@ -420,7 +435,10 @@ def test_unknown_output_topic_raises(cluster: Any) -> None:
         cluster.process(cluster.consumer_group("g", ["in"]), lambda record: record.value, "nowhere")
 
 
-def test_worker_fenced_while_stopping_exits_without_error(cluster: Any) -> None:
+def test_worker_fenced_while_stopping_exits_without_error(
+    cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(processing, "can_commit", lambda cluster: False)  # only a transaction can be fenced
     group = cluster.consumer_group("g", ["in"])
 
     def handle(record: Record) -> bytes:

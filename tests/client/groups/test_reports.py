@@ -1,7 +1,5 @@
 """Tests for the reports that `group.run` and `cluster.process` return."""
 
-from __future__ import annotations
-
 import signal
 import threading
 

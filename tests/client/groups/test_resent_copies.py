@@ -253,3 +253,38 @@ def test_resend_remembers_its_progress_after_its_offsets_have_expired(cluster):
     cluster.consumer_group("resend-dead").delete()
     assert connectors.resend(cluster, "dead").topics == {}
     assert list(connectors.pending_letters(cluster, "dead")) == []
+
+
+def resend_one(cluster):
+    """Let the group fail on the second of three records, and resend that one."""
+    send(cluster, 3, [1])
+    run("run", cluster, lambda record: 1 / (record.value != b"1"), dead_letters="dead")
+    connectors.resend(cluster, "dead")
+
+
+@pytest.mark.parametrize("way", ["run", "process", "sink", "aio run"])
+@pytest.mark.parametrize(("start", "expected"), [(0, b"012"), (1, b"12"), (2, b"21")])
+def test_reset_group_skips_the_copy_of_a_record_that_it_reads_again(cluster, way, start, expected):
+    resend_one(cluster)
+    cluster.consumer_group("connect-g").reset_offsets({streamlog.TopicPartition("orders", 1): start})
+    seen = []
+    run(way, cluster, lambda record: seen.append(record.value))
+    assert b"".join(seen) == expected
+
+
+def test_copy_from_after_a_reset_is_handled(cluster):
+    resend_one(cluster)
+    cluster.consumer_group("connect-g").reset_offsets("earliest")
+    run("run", cluster, lambda record: 1 / (record.value != b"1"), dead_letters="dead")
+    connectors.resend(cluster, "dead")
+    seen = []
+    run("run", cluster, lambda record: seen.append(record.value))
+    assert seen == [b"1"]
+
+
+def test_topic_with_a_copy_cannot_become_compacted(cluster):
+    resend_one(cluster)
+    with pytest.raises(ConfigError, match="cannot be compacted"):
+        cluster.topic("orders").alter_config(cleanup_policy="compact")
+    cluster.topic("out").alter_config(cleanup_policy="compact")
+    assert cluster.topic("orders").config["cleanup.policy"] == "delete"

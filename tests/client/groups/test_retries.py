@@ -89,7 +89,8 @@ def test_record_is_retried_in_order_and_then_becomes_a_dead_letter(opened, way, 
     (letter,) = committed(opened, "dead")
     headers = {name.removeprefix("__connect.errors."): value for name, value in letter.headers}
     assert (letter.key, letter.value) == (b"k3", b"3")
-    del headers["time"], headers["exception.stacktrace"]
+    assert int(headers.pop("timestamp")) <= int(headers.pop("time")) == letter.timestamp
+    del headers["exception.stacktrace"]
     assert headers == {
         "attempts": b"3",
         "trace": b"3",

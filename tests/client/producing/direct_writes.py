@@ -1,7 +1,5 @@
 """Records and counters for the tests of direct writes."""
 
-from __future__ import annotations
-
 import random
 
 from streamlog.errors import StreamlogError

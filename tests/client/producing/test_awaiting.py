@@ -1,7 +1,5 @@
 """Tests for awaiting the futures of any producer in any event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import threading

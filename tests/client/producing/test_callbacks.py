@@ -3,8 +3,6 @@
 `test_producer_batch.py` covers the behavior that users see.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

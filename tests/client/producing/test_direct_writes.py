@@ -1,7 +1,5 @@
 """Tests that the C write fast path matches a turn in its records, results, metrics and wakeups."""
 
-from __future__ import annotations
-
 import gc
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for the warning about records that have already expired when they are sent."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

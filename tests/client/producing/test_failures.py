@@ -1,7 +1,5 @@
 """Tests for reporting failures: of the invalid record, of the rest of its batch, and with other errors."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import time

@@ -1,7 +1,5 @@
 """Tests for the partitioners: exact hash compatibility, bounds and sticky partitioning."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the public producer API: sending, partitioning, timestamps and validation."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests that futures, `flush` and leaving a `with` block never drop a failure silently."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

@@ -1,7 +1,5 @@
 """Tests that `send_columns` partitions like `send` and validates its input before sending anything."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

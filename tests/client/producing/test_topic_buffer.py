@@ -1,7 +1,5 @@
 """Tests for validating records and splitting columns into batches by partition and size."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from zlib import crc32

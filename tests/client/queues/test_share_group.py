@@ -1,7 +1,5 @@
 """Share groups through the public API."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -32,9 +30,9 @@ def cluster(request, tmp_path, clock):
         yield opened
 
 
-@pytest.fixture
-def simulated_guest(tmp_path):
-    with guest_of(tmp_path / "data", sync="off", runtime=Simulation(seed=1)) as guest:
+@pytest.fixture(params=[1, 3])
+def simulated_guest(request, tmp_path):
+    with guest_of(tmp_path / "data", brokers=request.param, sync="off", runtime=Simulation(seed=1)) as guest:
         guest.create_topic("jobs", partitions=2)
         yield guest
 
@@ -418,7 +416,9 @@ def test_handler_can_use_a_share_consumer_while_the_owner_is_slow(tmp_path, monk
     assert sorted(taken) == [0, 1]
 
 
+@pytest.mark.parametrize("simulated_guest", [3], indirect=True)
 def test_member_that_finishes_the_last_job_sends_no_empty_fetch(simulated_guest, monkeypatch):
+    """With one broker, it does send one, instead of reading the bounds of the logs."""
     cluster, requests, call = simulated_guest, [], share_membership.call
     monkeypatch.setattr(share_membership, "call", lambda *given: requests.append(given[2]) or call(*given))
     with queue(cluster).consumer() as consumer:

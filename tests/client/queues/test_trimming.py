@@ -57,3 +57,35 @@ def test_records_that_other_groups_need_are_kept(cluster):
     audit.delete()
     cluster.share_group("g", ["jobs"]).run(bool, stop_at_end=True)
     assert starts(cluster) == [5, 5]
+
+
+def letters(cluster, topic="dead"):
+    return [record.value for record in cluster.topic(topic).read()]
+
+
+def test_purged_and_retried_jobs_leave_the_disk_with_their_marks(cluster):
+    jobs = cluster.share_group("g", ["jobs"], dead_letters="dead", delete_finished=True)
+    jobs.run(lambda job: 1 / 0, retries=0, stop_at_end=True)
+    failed = list(jobs.failed())
+    jobs.purge(jobs=failed[:3] + failed[5:])
+    assert letters(cluster) == [job.value for job in failed[3:]] and jobs.status().failed == 2
+    assert jobs.retry_failed() == 2
+    assert (letters(cluster), jobs.status().failed, jobs.purge(jobs=failed)) == ([], 0, 0)
+    assert cluster.topic("connect-resent-dead").items() == []
+    seen = []
+    jobs.run(lambda job: seen.append(job.value), stop_at_end=True)
+    assert sorted(seen) == sorted(job.value for job in failed[3:5])
+
+
+@pytest.mark.parametrize("reason", ["no option", "other queue", "reader"])
+def test_letters_that_are_not_the_queues_to_delete_stay(cluster, reason):
+    if reason == "other queue":
+        other = cluster.share_group("other", ["jobs"], dead_letters="dead")
+        other.run(lambda job: 1 / 0, retries=0, stop_at_end=True)
+        other.purge(failed=True)
+    jobs = cluster.share_group("g", ["jobs"], dead_letters="dead", delete_finished=reason != "no option")
+    jobs.run(lambda job: 1 / 0, retries=0, stop_at_end=True)
+    if reason == "reader":
+        cluster.consumer_group("alerts", ["dead"]).reset_offsets("earliest")
+    before = letters(cluster)
+    assert jobs.purge(failed=True) == 10 and letters(cluster) == before

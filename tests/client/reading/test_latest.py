@@ -1,7 +1,5 @@
 """All readers of a whole topic agree on the latest record of a key that has moved to another partition."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

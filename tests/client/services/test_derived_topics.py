@@ -1,7 +1,5 @@
 """Topics of streams, SQL and connectors follow their inputs instead of unsuitable broker defaults."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """Named locks in a cluster's directory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

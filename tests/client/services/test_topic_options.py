@@ -1,7 +1,5 @@
 """Tests for converting user-supplied topic options into the form stored in the metadata log."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,4 +1,4 @@
-"""Compare `get`, `items`, `read` and SQL with a dict, after random changes to a table and its cluster."""
+"""Compare `get`, `find`, `items`, `read` and SQL with a dict, after random changes to a table and its cluster."""
 
 import os
 import random
@@ -11,6 +11,7 @@ import pytest
 
 import streamlog
 from streamlog.client.handles import OMITTED
+from streamlog.sql.columns import table_copy
 from tests.support.backend_kinds import committed
 from tests.support.named_warnings import warnings_as_errors
 from tests.support.sharing import open_guest
@@ -26,6 +27,7 @@ OPTIONS = {"cleanup_policy": "compact,delete", "min_cleanable_dirty_ratio": 0, "
 @dataclass
 class Row:
     version: int
+    group: int
 
 
 class Model:
@@ -61,7 +63,7 @@ class Model:
         self.version += 1
         return (
             self.random.choice(self.keys),
-            self.random.choice([None, *[Row(self.version)] * 2]),
+            self.random.choice([None, *[Row(self.version, self.version % 3)] * 2]),
             self.version,
         )
 
@@ -144,6 +146,11 @@ class Model:
             found = self.reader.sql(f"SELECT * FROM t WHERE {condition}", *keys)
             expected = [rows[one].version for one in keys or rows if one in rows]
             assert (sorted(row.version for row in found), found.warnings) == (sorted(expected), ())
+        group = self.version % 3
+        matches = {key: row for key, row in rows.items() if row.group == group}
+        assert table.find(group=group) == [item for item in table.items() if item[0] in matches]
+        found = self.reader.sql('SELECT version FROM t WHERE "group" = ?', group)
+        assert sorted(row.version for row in found) == sorted(row.version for row in matches.values())
         times = sorted(record.timestamp for record in committed(self.owner, "t"))
         since, last = self.random.randint(0, self.version), self.random.randint(1, 5)
         for only in (OMITTED, key):
@@ -165,6 +172,7 @@ class Model:
 )
 @pytest.mark.parametrize("is_scanned", [False, True])
 def test_table_equals_a_dict(kind, seed, is_scanned, tmp_path, monkeypatch):
+    monkeypatch.setattr(table_copy, "FEW_FRACTION", 1)
     if is_scanned:
         monkeypatch.setenv("STREAMLOG_TABLE_MEMORY_MB", "0")
     with ExitStack() as resources, warnings_as_errors():

@@ -1,7 +1,5 @@
 """Replica states, truncation events, elections for a whole topic, and `min.insync.replicas`."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

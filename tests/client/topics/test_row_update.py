@@ -8,9 +8,8 @@ import pytest
 
 import streamlog
 from streamlog import aio
-from streamlog.broker.requests.api import Produce
-from streamlog.broker.requests.update_batches import RowCondition, update_batch
-from streamlog.broker.turns.pending import Pending
+from streamlog.broker.requests.commits import Commit, RowConditions, TableRead
+from streamlog.client.services.conflict_lines import Place
 from streamlog.client.services.internals import backend_of
 from streamlog.client.topics.topic import records_of
 from streamlog.errors import (
@@ -23,6 +22,7 @@ from streamlog.errors import (
     UnsupportedOperationError,
     VersionConflictError,
 )
+from streamlog.format.batch import seal_one
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from tests.support.backend_kinds import cluster_of_kind
@@ -86,7 +86,7 @@ def test_each_attempt_gets_a_new_default(cluster):
 def test_copy_of_the_table_has_the_stored_record(cluster, options):
     table = declare(cluster, **options)
     table.update("a", increment, default=0)
-    assert [records_of(table).rows.for_update(b"a", (0, 0)).row] == list(cluster.topic("t").read())
+    assert [records_of(table).rows.for_update(b"a").row] == list(cluster.topic("t").read())
 
 
 @pytest.mark.parametrize("partition", [0, 1])
@@ -120,12 +120,11 @@ def test_read_only_cluster(tmp_path):
     ("epoch", "errors"), [(0, [type(None), VersionConflictError]), (1, [VersionConflictError] * 2)]
 )
 def test_leader_compares_the_epoch_and_the_records_of_its_turn(cluster, epoch, errors):
-    condition = RowCondition(declare(cluster).topic_id, 2, epoch, 0, [b"a"], (0, 0), 0, 0)
-    batch = update_batch(streamlog.Record("t", key=b"a", value=b"1"), 1, condition)
-    pending = Pending(Produce([("t", 0, batch)] * 2))
-    backend_of(cluster).put_produce(pending)
-    backend_of(cluster).wait(pending)
-    assert [type(produced.error) for produced in pending.result()] == errors
+    rows = RowConditions([TableRead("t", declare(cluster).topic_id, 2, [(0, epoch, 0)], [b"a"])], [], (0, 0))
+    broker = backend_of(cluster).broker
+    commits = [broker.enqueue(Commit([("t", 0, seal_one(b"a", b"1", None, 1))], rows=rows)) for _ in range(2)]
+    broker.wait(commits[1])
+    assert [type(pending.result()[0].error) for pending in commits] == errors
 
 
 @pytest.fixture
@@ -152,14 +151,20 @@ def test_wait_for_a_transaction_ends_at_the_delivery_timeout(stopped):
     assert not raised.value.indefinite and "a" not in table
 
 
+class Impatient:
+    def wait(self, timeout_ms):
+        raise TimeoutError
+
+
 @pytest.mark.parametrize("fails", [False, True])
 def test_caller_that_keeps_losing_goes_first(stopped, fails):
     def slow(count):
         clock.advance(1)
-        rival = records_of(table).updating("a", increment, 0)
-        rival.propose(rival.value + 1)
-        if not rival.step() and fails:
-            raise LookupError
+        try:
+            records_of(table).updating("a", increment, 0, None, Place(Impatient())).run()
+        except TimeoutError:
+            if fails:
+                raise LookupError from None
         assert count < 10
         return count + 100
 
@@ -170,7 +175,7 @@ def test_caller_that_keeps_losing_goes_first(stopped, fails):
             table.update("a", slow, default=0)
     else:
         table.update("a", slow, default=0)
-    assert table.update("a", increment) == (4 if fails else 104)
+    assert table.update("a", increment) == (3 if fails else 103)
 
 
 @pytest.mark.exclusive("it crashes brokers")
@@ -210,9 +215,9 @@ def test_unreplicated_update_is_not_overwritten_even_if_the_key_moves(partitions
         until(lambda: partition.log_end_offset == 2)
         if partitions > 2:
             table.add_partitions(partitions)
-        second = records_of(table).updating("a", increment, None)
-        result = pool.submit(second.run)
-        until(lambda: not second.needs_call and all_others_wait())
+        called = Event()
+        result = pool.submit(table.update, "a", lambda count: called.set() or count + 1)
+        until(lambda: called.is_set() and all_others_wait())
         cluster.network.heal()
         assert (first.result(), result.result(), table.get("a")) == (1, 2, 2)
         assert len({record.partition for record in table.read()}) == 1 + (partitions > 2)

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from itertools import product
 from uuid import UUID
 
 import pytest
@@ -11,11 +12,13 @@ from streamlog import Record, aio
 from streamlog.client.groups import row_claims
 from streamlog.client.topics import stale_reads
 from streamlog.errors import IllegalStateError
+from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.sql.persistent.workers.query_group import QueryGroup
 from tests.laws.rivals import before_next_call
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 from tests.support.named_warnings import warnings_as_errors
 from tests.support.open_transactions import OtherTransaction
+from tests.support.waiting import until
 
 QUERY = "CREATE TABLE t AS SELECT key, COUNT(*) AS n FROM clicks GROUP BY key"
 SELECT = "SELECT n FROM t WHERE key = ?"
@@ -44,22 +47,101 @@ def declare(cluster, key=str):
     )
 
 
-@pytest.mark.parametrize("route", ["get", "items", "read"])
-def test_query_that_is_stopped_after_a_restart(tmp_path, monkeypatch, route):
-    monkeypatch.setattr(stale_reads, "CHECK_SECONDS", 0)
-    with streamlog.open(tmp_path) as cluster:
-        declare(cluster)[0].write(1, key="a")
-        cluster.sql(QUERY)
-        cluster.sql.run(stop_at_end=True)
-    with streamlog.open(tmp_path) as cluster:
-        clicks, table = declare(cluster)
-        with warnings_as_errors():
-            assert READS[route](cluster, table, "a") == 1
+def stop_view(path, query=QUERY):
+    """Leave a view that no process runs, and that has counted one of two clicks."""
+    with streamlog.open(path, sync="off") as cluster:
+        clicks = declare(cluster)[0]
         clicks.write(1, key="a")
-        with warnings_as_errors("query-behind"):
-            assert READS[route](cluster, table, "a") == 1
-        cluster.sql.run(stop_at_end=True)
-        assert READS[route](cluster, table, "a") == 2
+        cluster.sql(query)
+        cluster.sql("SELECT * FROM t")
+    with streamlog.open(path, sync="off") as cluster:
+        declare(cluster)[0].write(1, key="a")
+
+
+@pytest.fixture
+def function():
+    """The name of a SQL function that the test registers."""
+    yield "checked_key"
+    FUNCTIONS.pop("CHECKED_KEY", None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "route"), [("owner", "items"), ("owner", "read"), ("owner", "arrow"), *product(KINDS, ["get"])]
+)
+def test_read_starts_a_stopped_query(tmp_path, monkeypatch, kind, route):
+    if route == "arrow":
+        pytest.importorskip("pyarrow")
+    read = READS.get(route, lambda _, table, key: sum(table.to_arrow()["n"].to_pylist()))
+    stop_view(tmp_path)
+    with cluster_of_kind(kind, tmp_path) as cluster, warnings_as_errors():
+        clicks, table = declare(cluster)
+        assert read(cluster, table, "a") == 2
+        monkeypatch.setattr(stale_reads.QueryCheck, "run_if_due", lambda _: None)
+        clicks.write(1, key="a")
+        until(lambda: table.get("a") == Count(3))
+
+
+def test_concurrent_lookups_all_wait_for_a_stopped_query(tmp_path):
+    async def main():
+        async with aio.open(tmp_path) as cluster:
+            _, table = await asyncio.gather(*declare(cluster))
+            assert await asyncio.gather(*(table.get("a") for _ in range(4))) == [Count(2)] * 4
+
+    stop_view(tmp_path)
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("caller", ["process", "transact", "transaction", "application"])
+def test_stopped_query_runs_outside_the_callers_work(tmp_path, caller):
+    stop_view(tmp_path)
+    with streamlog.open(tmp_path) as cluster, warnings_as_errors():
+        clicks, table = declare(cluster)
+        copies = cluster.declare_topic("copies", key=str, value=Count, table=True, partitions=2)
+        if caller == "process":
+            group = cluster.consumer_group("copy", [clicks])
+            cluster.process(group, lambda record: table.get(record.key), copies, stop_at_end=True)
+        elif caller == "transact":
+            cluster.transact(lambda work: work.write(copies, dict(work.items(table))["a"], key="a"))
+        elif caller == "transaction":
+            with cluster.producer(transactional_id="copy") as producer, producer.transaction():
+                producer.send(copies, table.get("a"), key="a")
+        else:
+            app = streamlog.Streams(cluster, "copy")
+            app.stream(clicks).map(lambda _: table.get("a")).to(copies)
+            app.run(stop_at_end=True)
+        assert copies.items() == [("a", Count(2))]
+
+
+@pytest.mark.exclusive("opens a directory for reading")
+def test_read_only_cluster_warns_of_a_stopped_query(tmp_path):
+    stop_view(tmp_path)
+    with streamlog.open(tmp_path, mode="r") as cluster, warnings_as_errors("query-behind"):
+        assert declare(cluster)[1].get("a") == Count(1)
+
+
+@pytest.mark.parametrize("action", ["reads", "raises"])
+def test_lookups_run_the_function_of_a_query_once(tmp_path, monkeypatch, function, action):
+    """A query does not wait for itself, and one that has failed is not started again and again."""
+
+    def check(key):
+        for table in tables:
+            calls.append(table.get(key) if action == "reads" else None)
+            if action == "raises":
+                raise MemoryError
+        return key
+
+    monkeypatch.setattr(stale_reads, "CHECK_SECONDS", 0)
+    tables, calls = [], []
+    with streamlog.open(":memory:") as cluster:
+        cluster.sql.function(check, name=function, returns="STRING")
+    stop_view(tmp_path, QUERY.replace("GROUP", f"WHERE {function}(key) = 'a' GROUP"))
+    with streamlog.open(tmp_path) as cluster:
+        tables.append(table := declare(cluster)[1])
+        with warnings_as_errors(*["query-behind"] * (action == "raises")):
+            assert table.get("a") == Count(2 if action == "reads" else 1)
+            first_calls = len(calls)
+            table.get("a")
+        assert len(calls) == first_calls > 0
 
 
 @pytest.mark.parametrize("kind", KINDS)

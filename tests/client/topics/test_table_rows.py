@@ -14,6 +14,7 @@ import pytest
 
 import streamlog
 from streamlog import Record, aio, serde
+from streamlog.client.services.cluster_clients import admin_of
 from streamlog.client.topics import hidden_writes, table_replica
 from streamlog.client.topics.stored_rows import StoredRows
 from streamlog.errors import (
@@ -94,7 +95,7 @@ def test_in_raises_what_get_raises(cluster, is_table, key, error):
     for lookup in topic.get, topic.__contains__:
         with pytest.raises(error):
             lookup(key)
-    with pytest.raises(error):
+    with nullcontext() if is_table else pytest.raises(error):  # only the key can differ between records
         cluster.consumer_group("g", [topic]).run(lambda _: key in topic, on_error="skip", stop_at_end=True)
     assert topic[1] in topic
 
@@ -128,7 +129,7 @@ def test_imported_rows_are_read_through_their_class(cluster):
 
 def test_mistakes_are_reported(cluster):
     table = declare(cluster)
-    for topic in (cluster.topic("t"), cluster.declare_topic("events", key=str)):
+    for topic in (cluster.create_topic("plain"), cluster.declare_topic("events", key=str)):
         with pytest.raises(UnsupportedOperationError, match=r"read\("):
             topic.get("a")
         with pytest.raises(UnsupportedOperationError, match=r"read\("):
@@ -400,3 +401,15 @@ def test_interrupted_lookup_can_be_repeated(cluster, monkeypatch):
         patch.setattr(StoredRows, "add", interrupt)
         table.get("a")
     assert table.get("a") == 1
+
+
+def test_copy_drops_a_row_whose_tombstone_was_removed_before_the_retention_grew(cluster):
+    table = declare(cluster, delete_retention_ms=0, min_cleanable_dirty_ratio=0)
+    table.write(1, key="a")
+    assert table.get("a") == 1
+    table.write(None, key="a")
+    for _ in range(2):
+        admin_of(cluster).compact("t")
+    assert list(table.read()) == []
+    table.alter_config(delete_retention_ms="1d")
+    assert table.get("a") is None

@@ -1,7 +1,5 @@
 """Tests for the public `Topic` and `Partition` handles."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Cluster, Topic, TopicPartition

@@ -13,8 +13,8 @@ import streamlog
 from streamlog import aio
 from streamlog.aio.waiting import WAITING_THREADS_MAX
 from streamlog.broker.partitions.drafts import PartitionDraft
+from streamlog.client.producing.committer import Committer
 from streamlog.client.services import conflict_lines
-from streamlog.client.services.appender import Appender
 from streamlog.errors import (
     ConfigError,
     DiskFullError,
@@ -149,7 +149,7 @@ def test_it_needs_one_writable_broker(tmp_path, monkeypatch):
         cluster.transact(writing((rows, 2, "a")))
         with streamlog.open(tmp_path, mode="r") as reader, pytest.raises(ReadOnlyError):
             reader.transact(pytest.fail)
-        before_next_call(monkeypatch, Appender, "append", cluster.add_broker)
+        before_next_call(monkeypatch, Committer, "commit", cluster.add_broker)
         for function in (writing((rows, 3, "a")), pytest.fail):
             with pytest.raises(UnsupportedOperationError, match="one broker"):
                 cluster.transact(function)
@@ -269,7 +269,7 @@ def test_cancel_loses_to_a_job_that_is_enqueued_before_the_commit(cluster, monke
     queue = cluster.share_group("reminders", [timers])
     queue.schedule(timers, 1, id="job", delay=0)
     handled = []
-    before_next_call(monkeypatch, Appender, "append", lambda: queue.run(handled.append, stop_at_end=True))
+    before_next_call(monkeypatch, Committer, "commit", lambda: queue.run(handled.append, stop_at_end=True))
     cluster.transact(
         lambda transaction: transaction.write(rows, transaction.cancel(queue, "job"), "cancelled")
     )
@@ -360,3 +360,16 @@ def test_stuck_function_holds_up_other_losers_only_briefly(cluster, monkeypatch)
     with ThreadPoolExecutor(1) as pool:
         cluster.transact(Loser(rows, "a", lambda: pool.submit(cluster.transact, Loser(rows, "a")).result(25)))
     assert rows.get("a") == 2
+
+
+def test_row_that_was_read_can_be_deleted_and_written_again(cluster):
+    emails = cluster.declare_topic("emails", key=str, value=dict, table=True, partitions=2)
+    emails.write({"customer": 1}, key="a@example.com")
+
+    def save(transaction):
+        row = transaction.get(emails, "a@example.com")
+        transaction.write(emails, None, key="a@example.com")
+        transaction.write(emails, {**row, "is_confirmed": True}, key="a@example.com")
+
+    cluster.transact(save)
+    assert emails.items() == [("a@example.com", {"customer": 1, "is_confirmed": True})]

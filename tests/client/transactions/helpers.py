@@ -1,7 +1,5 @@
 """A cluster for the tests of transactions, and helpers that fill and read its topics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

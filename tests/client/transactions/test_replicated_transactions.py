@@ -1,7 +1,5 @@
 """Tests that replicated transactions are atomic under broker faults and visible as soon as they commit."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Tests for threads that share one transactional producer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import os

@@ -1,7 +1,5 @@
 """Tests for consumer positions after a transaction ends, and while its outcome is unknown."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

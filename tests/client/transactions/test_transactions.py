@@ -1,7 +1,5 @@
 """Tests for the public transaction API: atomicity, offsets, fencing, timeouts and errors."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any
@@ -606,8 +604,13 @@ def test_broker_can_be_added_during_a_commit(cluster: Any, monkeypatch: pytest.M
     assert read(cluster) == [b"1"]
 
 
-def test_last_records_and_end_txn_share_one_lmdb_commit(cluster: Any) -> None:
-    with cluster.producer(transactional_id="t", linger_ms=60_000) as producer:
+def test_last_records_and_end_txn_share_one_lmdb_commit(tmp_path) -> None:
+    # With real threads, the producer's own may happen to wake during the commit, and send the records first.
+    with (
+        streamlog.open(tmp_path / "c", sync="off", runtime=Simulation(0)) as cluster,
+        cluster.producer(transactional_id="t", linger_ms=60_000) as producer,
+    ):
+        cluster.create_topic("out", partitions=3)
         for _ in range(2):  # the first iteration creates __transaction_state
             before = brokers_of(cluster).broker.environment.last_transaction_id()
             with producer.transaction():

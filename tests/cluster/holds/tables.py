@@ -1,7 +1,5 @@
 """A table of prices on a clock that can jump, and one reader of each kind."""
 
-from __future__ import annotations
-
 import streamlog
 from streamlog import Streams, connectors
 from streamlog.client.declarations.holds import describe_holds

@@ -1,7 +1,5 @@
 """Compaction waits for the readers of a table."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,6 +1,4 @@
-"""An expired row of a declared table gets a tombstone, unless that would delete a live row."""
-
-from __future__ import annotations
+"""An expired row of a table gets a tombstone, unless that would delete a live row."""
 
 import pytest
 
@@ -91,7 +89,38 @@ def test_live_row_in_another_spelling_or_partition_stays(prices, stored, partiti
     assert [(record.key, record.value) for record in table.read()] == [(7, 2)]
 
 
-def test_topic_that_is_not_a_declared_table_gets_no_tombstone(prices):
+@pytest.mark.parametrize("policy", ["compact,delete", "delete"])
+@pytest.mark.parametrize(
+    "definition",
+    ["(id STRING PRIMARY KEY, site STRING) WITH ({}, partitions=2)", "WITH ({}) AS SELECT * FROM logins"],
+)
+def test_view_loses_the_expired_rows_of_a_sql_table(prices, definition, policy):
+    sql, options = prices.cluster.sql, f"retention_ms=3600000, cleanup_policy='{policy}'"
+    sql("CREATE TABLE logins (id STRING PRIMARY KEY, site STRING) WITH (partitions=2)")
+    sql(f"CREATE TABLE sessions {definition.format(options)}")
+    sql("CREATE TABLE online AS SELECT site, COUNT(*) AS n FROM sessions GROUP BY site")
+    insert = f"INSERT INTO {'logins' if 'logins' in definition else 'sessions'} VALUES (?, ?)"
+    for id, site in ("a", "shop"), ("b", "blog"):
+        sql(insert, id, site)
+    prices.clock.advance("40m")
+    sql(insert, "c", "shop")
+    assert sorted(map(tuple, sql("SELECT * FROM online"))) == [("blog", 1), ("shop", 2)]
+    prices.wait("30m")
+    assert list(map(tuple, sql("SELECT * FROM online"))) == [("shop", 1)]
+    assert [row.id for row in sql("SELECT * FROM sessions")] == ["c"]
+
+
+def test_hold_does_not_delay_the_retention_of_an_uncompacted_table(prices):
+    prices.table.alter_config(cleanup_policy="delete")
+    group(prices)
+    prices.table.write(1, key="row")
+    prices.wait("61m")
+    assert records(prices) == [("last-0", None), ("last-1", None), ("row", None)]
+    prices.wait("61m")
+    assert records(prices) == []
+
+
+def test_topic_that_is_not_described_as_a_table_gets_no_tombstone(prices):
     topic = prices.cluster.create_topic("t", cleanup_policy="compact,delete", retention_ms="1h")
     topic.write(b"1", key=b"row")
     prices.wait("61m")

@@ -1,7 +1,5 @@
 """A consumer group, process worker or queue gets every change of a table, unless its hold has grown too large."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.backends.local.admin import brokers_of

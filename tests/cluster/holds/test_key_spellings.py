@@ -1,7 +1,5 @@
 """Compaction removes the older spellings of a declared table's key, and only those that `get` takes for that key."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A tombstone stays while it hides a row in another partition."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

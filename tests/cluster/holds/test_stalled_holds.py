@@ -1,7 +1,5 @@
 """A hold that lasts long is reported, and so is its end."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands, the console and the mirror name the readers that hold a table."""
 
-from __future__ import annotations
-
 import json
 import re
 

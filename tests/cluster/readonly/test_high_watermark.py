@@ -1,7 +1,5 @@
 """After the owner is killed, read-only access sees all acknowledged records and no unreplicated ones."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A read-only cluster whose directory or topic is deleted or replaced."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Transactional IDs as seen through a read-only opening."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

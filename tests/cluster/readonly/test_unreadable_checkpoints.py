@@ -1,7 +1,5 @@
 """`verify` reports an unreadable log checkpoint instead of raising an error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

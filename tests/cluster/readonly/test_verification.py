@@ -1,7 +1,5 @@
 """Directory verification: problems name their partition, and checkpoints match a full replay."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Verification of producer state: healthy logs pass, and each inconsistency is reported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The checkpoint of transactional ids is compared with their log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Fetch from follower (KIP-392): replica selection, and failures of the selected replica."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

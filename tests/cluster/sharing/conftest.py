@@ -1,7 +1,5 @@
 """Openings of one shared directory, in this process and in others."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

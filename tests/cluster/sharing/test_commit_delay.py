@@ -1,7 +1,5 @@
 """On a slow disk, guests that write in a loop share each sync, and other writes are not delayed."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The end of a directory, of a program next to a command, and of a worker process."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

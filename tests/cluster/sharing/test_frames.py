@@ -1,7 +1,5 @@
 """The encoding of the messages between guests and the host."""
 
-from __future__ import annotations
-
 import pickle
 
 import msgspec

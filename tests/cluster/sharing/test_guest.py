@@ -1,7 +1,5 @@
 """The calls of a guest, and the state that survives the end of another process."""
 
-from __future__ import annotations
-
 import select
 
 import pytest

@@ -1,7 +1,5 @@
 """Errors, offsets and metrics that are the same in a guest as in the owner. `make guests` checks many more."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import (

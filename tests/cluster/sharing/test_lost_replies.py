@@ -1,7 +1,5 @@
 """A request whose reply is lost takes effect once, whether the link is cut or the owner dies with it."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.client.services.internals import backend_of
@@ -71,7 +69,7 @@ def test_record_is_stored_once(scene, options):
     assert scene.values() == [b"a", b"b"]
 
 
-@pytest.mark.parametrize("lost", [frames.Produce, frames.Results])
+@pytest.mark.parametrize("lost", [frames.Commit, frames.Results])
 def test_transact_is_stored_once(scene, lost):
     rows = scene.guest.declare_topic("rows", key=int, value=int, table=True, partitions=2)
 
@@ -157,7 +155,7 @@ def test_repeated_addition_adds_one_broker(scene):
     assert len(scene.guest.brokers) == 2
 
 
-@pytest.mark.parametrize("lost", [frames.Produce, frames.Results])
+@pytest.mark.parametrize("lost", [frames.Commit, frames.Results])
 def test_write_is_stored_once(scene, lost):
     scene.lose(lambda frame: isinstance(frame, lost))
     assert [scene.guest.topic("t").write(value).offset for value in (b"a", b"b")] == [0, 1]

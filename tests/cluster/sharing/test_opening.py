@@ -1,7 +1,5 @@
 """Opening a shared directory, and choosing its owner."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -123,7 +121,7 @@ def test_failed_takeover_reports_its_cause_and_releases_the_lock(directory, monk
         raise CorruptStoreError("the store is unreadable")
 
     with monkeypatch.context() as patch:
-        patch.setattr("streamlog.cluster.cluster.BrokerCluster", fail)
+        patch.setattr("streamlog.backends.local.shared.BrokerCluster", fail)
         owner.close()
         with pytest.raises(CorruptStoreError, match="unreadable"):
             producer.send("t", b"failed").result()

@@ -1,7 +1,5 @@
 """The tasks of `with multiprocessing.Pool()`, whose workers are killed when the block ends."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

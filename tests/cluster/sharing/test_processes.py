@@ -1,7 +1,5 @@
 """Processes that are stopped, interrupted or forked while they share a directory."""
 
-from __future__ import annotations
-
 import itertools
 import select
 import signal

@@ -1,7 +1,5 @@
 """Requests that the owner of a directory relays to the handlers of all its processes."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -73,4 +73,4 @@ def test_directory_is_not_taken_from_the_guests_of_another_release(directory, mo
             streamlog.open(directory.path)
         assert read_format(directory.path).number == 2
     assert directory.owner().is_owner
-    assert read_format(directory.path).number == 5
+    assert read_format(directory.path).number == 6

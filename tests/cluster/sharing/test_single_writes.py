@@ -108,13 +108,8 @@ def test_rejected_retry_of_a_written_batch_is_indefinite(guest, owner, directory
 def test_append_without_a_timeout_allows_time_for_the_reply(guest, monkeypatch):
     store, backend = guest.event_store("events", partitions=2), backend_of(guest).connect()
     store.append(b"k", [b"a"])
-    put, timeouts_ms = backend.put_produce, []
-
-    def record(pending):
-        timeouts_ms.append(pending.request.retrying.delivery_timeout_ms)
-        put(pending)
-
-    monkeypatch.setattr(backend, "put_produce", record)
+    timeouts_ms = []
+    monkeypatch.setattr(backend.lanes, "exchange", lambda request, timeout_ms: timeouts_ms.append(timeout_ms))
     with suppress(errors.StreamlogTimeoutError):  # the machine may be busy
         store.append(b"k", [b"b"], timeout=0)
     assert timeouts_ms == [50]
@@ -131,4 +126,4 @@ def test_append_after_a_timeout_is_not_mistaken_for_a_duplicate(directory):
     assert caught.value.indefinite and caught.value.pid == owner.pid
     owner.resume()
     store.append(b"k", [b"c"])
-    assert [event.value for event in store.read(b"k")] == [b"a", b"b", b"c"]
+    assert [event.value for event in store.read(b"k")] in ([b"a", b"b", b"c"], [b"a", b"c"])

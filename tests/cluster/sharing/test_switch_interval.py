@@ -1,7 +1,5 @@
 """The owner's switch interval is short only while other processes write, and only if the program has not set it."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.runtime.hooks.switch_interval import DEFAULT_US, SHORT_US

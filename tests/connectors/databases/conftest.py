@@ -1,7 +1,5 @@
 """These tests use SQLite. `tests/integration/connectors/test_sql_servers.py` repeats them on database servers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

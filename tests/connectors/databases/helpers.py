@@ -1,7 +1,5 @@
 """Helpers for the tests of the SQL sink and the query source."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

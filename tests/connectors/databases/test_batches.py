@@ -1,7 +1,5 @@
 """A batch leaves the tables as its records would one at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.connectors.databases.helpers import add_trigger, export, rejected, run, send_in_order

@@ -1,7 +1,5 @@
 """The SQL sink after its tables or topics have changed without it."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Record, pitfalls

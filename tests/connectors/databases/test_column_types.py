@@ -1,7 +1,5 @@
 """The SQL sink stores a value unchanged, widens its column, or rejects it."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from datetime import date, datetime

@@ -1,7 +1,5 @@
 """The database sink uses the description of a topic."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Only the dialect classes know which database they talk to."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

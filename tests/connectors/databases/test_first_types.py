@@ -1,7 +1,5 @@
 """Columns whose types come from a header, or whose first values do not show their type."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 from decimal import Decimal
 

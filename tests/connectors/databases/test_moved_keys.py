@@ -1,7 +1,5 @@
 """The SQL sink with a key whose records are in several partitions."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The query source: positions, keys and rows with equal values."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

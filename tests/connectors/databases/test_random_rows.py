@@ -1,7 +1,5 @@
 """Random inserts, key changes and tombstones give the rows of a model, in tables of many shapes."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

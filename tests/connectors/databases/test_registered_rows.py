@@ -1,7 +1,5 @@
 """The SQL sink with registered keys and values, and with the spellings of dates."""
 
-from __future__ import annotations
-
 import math
 import time
 from datetime import UTC, datetime

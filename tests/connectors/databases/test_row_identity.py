@@ -1,7 +1,5 @@
 """The SQL sink identifies rows in the same way for inserts, updates and tombstones."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

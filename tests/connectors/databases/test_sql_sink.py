@@ -1,7 +1,5 @@
 """The SQL sink: keys, tombstones, rejected records and stored offsets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A batch that is written as columns leaves the same table as one that is written by rows."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

@@ -1,7 +1,5 @@
 """Complete and interrupted writes of the file sink."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

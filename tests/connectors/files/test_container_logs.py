@@ -50,6 +50,33 @@ def test_fragments_are_joined_across_streams_and_runs(copy, wrap):
 
 
 @pytest.mark.parametrize("wrap", [cri, docker])
+@pytest.mark.parametrize("options", [{}, {"complete": True}, {"complete": True, "first_line": "^[a-z]"}])
+@pytest.mark.parametrize("suffix", ["", ".gz"])
+def test_fragments_are_joined_across_rotations(copy, wrap, options, suffix):
+    def rotate(name, *lines):
+        with open("0.log", "a") as file:
+            file.writelines(f"{line}\n" for line in lines)
+        os.rename("0.log", name)
+        if suffix:
+            Path(name + suffix).write_bytes(gzip.compress(Path(name).read_bytes()))
+            os.remove(name)
+
+    assert copy(wrap("a" * 99), **options) == [wrap("a" * 99)]
+    rotate("0.log.2", wrap("b"), wrap("c", is_partial=True), wrap("x", "stderr"))
+    rotate("0.log.1", wrap("d", is_partial=True))
+    assert copy(wrap("e"), wrap("f"), **options) == [wrap("b"), wrap("cde"), wrap("x", "stderr"), wrap("f")]
+    assert copy(wrap("g"), **options) == [wrap("g")]
+
+
+@pytest.mark.parametrize("wrap", [cri, docker])
+def test_fragment_of_a_rotated_file_waits_for_the_end_of_its_line(copy, wrap):
+    assert copy(wrap("a"), wrap("b", is_partial=True)) == [wrap("a")]
+    os.rename("0.log", "0.log.1")
+    assert copy() == copy(wrap("c", is_partial=True)) == []
+    assert copy(wrap("d")) == [wrap("bcd")]
+
+
+@pytest.mark.parametrize("wrap", [cri, docker])
 @pytest.mark.parametrize("pattern", [r"^\d{4}-", r'^(\S+ stdout F |\{"log":")\d{4}-'])
 def test_first_line_applies_to_the_text_of_the_program(copy, wrap, pattern):
     lines = wrap("2026-01-05 ", is_partial=True), wrap("failed"), wrap("Traceback"), wrap("2026-01-05 up")

@@ -1,7 +1,5 @@
 """SQL over a loaded CSV file gives DuckDB's answers without casts, however the file spells its values."""
 
-from __future__ import annotations
-
 import csv
 import random
 from datetime import date, timedelta

@@ -1,7 +1,5 @@
 """CSV files through the file source: the last row, stored positions and column types."""
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import date

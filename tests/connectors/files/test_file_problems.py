@@ -1,7 +1,5 @@
 """The file source with unreadable files, oversized lines, holes, patterns and many files."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """Splitting the content of a file into records."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The file sink."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import json

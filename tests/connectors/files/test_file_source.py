@@ -1,7 +1,5 @@
 """The file source with rotated, truncated, compressed and partially written logs."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import random

@@ -1,7 +1,5 @@
 """The lake sink writes each record exactly once, wherever it is interrupted."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The file source's options `line_time` and `record_headers`."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

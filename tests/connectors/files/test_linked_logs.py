@@ -1,7 +1,5 @@
 """Logs behind symbolic links. The rotations themselves are in `test_file_source` and `test_random_rotation`."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from contextlib import nullcontext

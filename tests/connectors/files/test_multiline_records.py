@@ -1,7 +1,5 @@
 """The file source with `first_line`, which joins lines after its first match in a file."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A new field reaches Parquet directories and CSV files."""
 
-from __future__ import annotations
-
 import csv
 from decimal import Decimal
 

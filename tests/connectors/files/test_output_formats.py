@@ -1,7 +1,5 @@
 """Outputs have the format and compression that their names suggest."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import io

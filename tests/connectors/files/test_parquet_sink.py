@@ -1,7 +1,5 @@
 """Topics as Parquet files."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal

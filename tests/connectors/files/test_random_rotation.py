@@ -4,8 +4,6 @@
 in which a copy is incomplete or a file moves during a scan, and a seed reproduces them.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """A key that a later file repeats corrects its row, belongs to an event, or stops that file."""
 
-from __future__ import annotations
-
 import os
 from itertools import count
 from pathlib import Path

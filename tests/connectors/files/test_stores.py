@@ -1,7 +1,5 @@
 """Directory stores, and the endpoints of buckets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A file or Parquet sink of a table holds its current rows, or stops before it would differ from them."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import json

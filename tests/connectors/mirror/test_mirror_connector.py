@@ -1,7 +1,5 @@
 """The mirror connector, which copies another cluster's topics in a worker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Translation of committed offsets, which never skips records and redelivers few."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

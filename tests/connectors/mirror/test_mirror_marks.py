@@ -1,7 +1,5 @@
 """Detection of a source log that has diverged from its copy, without false positives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The positions that a mirror stores in its target."""
 
-from __future__ import annotations
-
 from streamlog import Cluster
 from streamlog.connectors.mirror.mirror_positions import RANGE_OFFSETS, Place, Point, Positions
 

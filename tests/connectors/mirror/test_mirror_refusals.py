@@ -1,7 +1,5 @@
 """A mirror fails instead of merging records, losing their schemas or repeating jobs."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

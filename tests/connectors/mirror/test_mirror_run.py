@@ -1,7 +1,5 @@
 """Mirroring between directories, and to and from a listener that simulates a Kafka cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path

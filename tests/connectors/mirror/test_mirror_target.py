@@ -1,7 +1,5 @@
 """Copies are replicated like the target's own topics, and the dry run predicts the real run."""
 
-from __future__ import annotations
-
 import json
 from urllib.request import ProxyHandler, Request, build_opener
 

@@ -1,7 +1,5 @@
 """Selection of the topics to mirror, and the configuration of their copies."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

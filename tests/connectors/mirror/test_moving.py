@@ -1,11 +1,9 @@
 """Programs resume on the copy that a mirror has made."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -336,3 +334,66 @@ def test_position_that_only_mentions_a_topic_id_is_not_changed(cluster, other):
         producer.send_many("connect-offsets", positions.changes(position).items())
     streamlog.mirror(cluster, other)
     assert Positions(other, "log", "lines").read() == position
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_application_that_runs_during_the_copy_starts_only_after_a_later_mirror(
+    cluster: Cluster, other: Cluster, is_killed: bool
+) -> None:
+    def advance(_: int) -> None:
+        if is_killed:
+            raise KeyboardInterrupt
+        send(cluster, "in", range(3))
+        count(cluster)
+
+    send(cluster, "in", range(4))
+    count(cluster)
+    streamlog.mirror(cluster, other)
+    send(cluster, "in", range(2))
+    count(cluster)
+    with suppress(KeyboardInterrupt):
+        report = streamlog.mirror(cluster, other, on_progress=advance)
+        assert not report.moved and "'app', which was running during the copy" in report.left_behind[0]
+    with pytest.raises(TopologyChangedError, match="stop it on the source and mirror again"):
+        count(other)
+    assert streamlog.mirror(cluster, other).moved == ("application 'app'",)
+    send(other, "in", range(1))
+    assert count(other) == count(cluster) + 1
+
+
+def test_view_without_state_that_runs_during_the_copy_starts_only_after_a_later_mirror(
+    cluster: Cluster, other: Cluster
+) -> None:
+    def advance(_: int) -> None:
+        numbers.write({"n": 2})
+        cluster.sql("SELECT * FROM doubled")
+
+    numbers = cluster.declare_topic("numbers", value="json", partitions=2)
+    numbers.write({"n": 1})
+    cluster.sql("CREATE STREAM doubled AS SELECT 2 * n AS n FROM numbers; SELECT * FROM doubled")
+    assert any(
+        "running during" in line for line in streamlog.mirror(cluster, other, on_progress=advance).left_behind
+    )
+    with pytest.raises(StreamlogError, match="mirror again"):
+        other.sql("SELECT * FROM doubled")
+
+
+def test_metadata_of_a_consumer_is_copied_until_it_commits_on_the_target(
+    cluster: Cluster, other: Cluster
+) -> None:
+    def commit(on: Cluster, metadata: str) -> None:
+        with on.consumer(group_id="g") as consumer:
+            consumer.commit({tp: OffsetAndMetadata(0, metadata)})
+
+    def mirrored() -> str:
+        streamlog.mirror(cluster, other)
+        with other.consumer(group_id="g") as consumer:
+            return consumer.committed_metadata(tp)
+
+    tp = TopicPartition("in", 1)
+    cluster.declare_topic("in", partitions=2)
+    for metadata in ("17", "1", '{"time_ms": 5}'):
+        commit(cluster, metadata)
+        assert mirrored() == metadata
+    commit(other, "own")
+    assert mirrored() == "own"

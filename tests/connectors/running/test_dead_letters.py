@@ -1,7 +1,5 @@
 """Dead letters of connectors, groups and streams programs, and resending them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Files, servers and functions receive the records of declared topics with their types."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, date
 from decimal import Decimal

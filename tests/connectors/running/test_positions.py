@@ -1,7 +1,5 @@
 """Copying a position to another connector name."""
 
-from __future__ import annotations
-
 from streamlog import Record, connectors
 from streamlog.connectors.running.positions import (
     keep_paused,

@@ -1,7 +1,5 @@
 """Workers that share a sink, and long outages of the target, in simulated time."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

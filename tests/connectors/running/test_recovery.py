@@ -1,7 +1,5 @@
 """Resuming and retrying, in simulated time."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Registered keys and values in the file, Parquet and search sinks."""
 
-from __future__ import annotations
-
 import csv
 import json
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Sinks that keep one row or document per key stop before one event replaces another."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Resending selected dead letters."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

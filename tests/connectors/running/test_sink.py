@@ -1,10 +1,9 @@
 """Users' functions and objects as sinks, without a base class."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import connectors
+from streamlog.connectors.running import sink_connector
 
 
 @pytest.fixture
@@ -69,3 +68,11 @@ def test_wrapper_of_a_built_in_sink_keeps_its_positions(copy, cluster, tmp_path)
     copy(Wrapper())
     assert sorted(map(int, (tmp_path / "t.txt").read_text().split())) == list(range(40))
     assert list(sink.positions().values()) == [20, 20]
+
+
+def test_finite_sink_does_not_wait_at_the_end_of_its_input(copy, monkeypatch) -> None:
+    monkeypatch.setattr(sink_connector, "POLL_SECONDS", 3_600)
+    records = []
+    for _ in range(2):  # the second run finds nothing new
+        copy(records.extend)
+    assert len(records) == 40

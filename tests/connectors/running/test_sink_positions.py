@@ -1,7 +1,5 @@
 """Sinks deliver every record that is written after their topic was restored."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil
@@ -50,11 +48,12 @@ class OwnSink:
 class Shop:
     """A directory whose topic is copied to a sink. Each record has a new number."""
 
-    def __init__(self, folder: Path, kind: str = "own") -> None:
+    def __init__(self, folder: Path, kind: str = "own", has_topic: bool = True) -> None:
         self.folder, self.kind, self.data = folder, kind, folder / "data"
         self.own, self._numbers = OwnSink(), count()
-        with self.open() as cluster:
-            cluster.create_topic("t", partitions=len(PARTITIONS))
+        if has_topic:
+            with self.open() as cluster:
+                cluster.create_topic("t", partitions=len(PARTITIONS))
 
     def open(self):
         return streamlog.open(self.data, sync="off")
@@ -71,17 +70,17 @@ class Shop:
 
     def copy(self, sink=None) -> None:
         with self.open() as cluster, connectors.Worker(cluster) as worker:
-            worker.sink("s", sink or self._sink(), "t")
+            worker.sink("s", sink or self.sink(), "t")
             worker.run(stop_at_end=True)
 
-    def _sink(self):
+    def sink(self, **options):
         if self.kind == "sql":
             pytest.importorskip("sqlalchemy")
-            return connectors.sql(f"sqlite:///{self.folder}/t.db")
+            return connectors.sql(f"sqlite:///{self.folder}/t.db", **options)
         if self.kind == "parquet":
             pytest.importorskip("pyarrow")
-            return connectors.parquet(self.folder / "lake")
-        return connectors.file(self.folder / "t.jsonl") if self.kind == "file" else self.own
+            return connectors.parquet(self.folder / "lake", **options)
+        return connectors.file(self.folder / "t.jsonl", **options) if self.kind == "file" else self.own
 
     def delivered(self) -> list[int]:
         if self.kind == "sql":
@@ -372,3 +371,35 @@ def test_sink_on_a_kafka_url_skips_no_record(tmp_path, way) -> None:
     sent += shop.send(3, 2)
     copy()
     assert shop.delivered() == sent
+
+
+@pytest.mark.parametrize("appends", [False, True])
+@pytest.mark.parametrize("kind", ["sql", "file", "parquet"])
+def test_sink_of_a_restored_table_stops_until_one_of_its_remedies_is_followed(
+    tmp_path, kind, appends
+) -> None:
+    def write(**rows: int | None) -> None:
+        with shop.open() as cluster:
+            table = cluster.declare_topic("t", key=str, value="json", table=True, partitions=2)
+            for key, number in rows.items():
+                table.write(number and {"n": number}, key=key)
+
+    shop = Shop(tmp_path, kind, has_topic=False)
+    write(tea=1, jam=2)
+    shop.copy()
+    shop.back_up("restore")
+    write(tea=3, jam=None, rye=4)
+    shop.copy()
+    shop.restore("restore")
+    write(oat=5)
+    for _ in range(2):
+        with pytest.raises(ConnectorError, match=r"was restored.*drop the table.*--append"):
+            shop.copy()
+        assert shop.delivered() == [3, 4]
+    if kind == "sql" and not appends:
+        with closing(sqlite3.connect(tmp_path / "t.db")) as database:
+            database.execute("DROP TABLE t")
+    elif not appends:
+        (tmp_path / "t.jsonl").unlink() if kind == "file" else shutil.rmtree(tmp_path / "lake")
+    shop.copy(shop.sink(append=appends))
+    assert shop.delivered() == ([3, 4, 5] if appends else [1, 2, 5])

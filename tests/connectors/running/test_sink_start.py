@@ -1,7 +1,5 @@
 """Sinks whose topics do not exist yet, or have already lost records."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

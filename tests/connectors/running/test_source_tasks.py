@@ -1,7 +1,5 @@
 """Partitioned sources, distributed among workers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from threading import Event
 

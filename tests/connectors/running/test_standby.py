@@ -1,7 +1,5 @@
 """Connectors in a shared directory: one worker runs each, and the others stand by."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

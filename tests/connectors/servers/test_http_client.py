@@ -1,7 +1,5 @@
 """The HTTP client that the connectors share: redirects, proxies, Retry-After and stopping."""
 
-from __future__ import annotations
-
 import os
 import threading
 from base64 import b64encode

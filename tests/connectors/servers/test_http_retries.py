@@ -1,7 +1,5 @@
 """A failed request of the HTTP source changes only how long a poll takes."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from urllib.parse import parse_qsl

@@ -1,7 +1,5 @@
 """The search sink against a mock server. tests/integration/connectors has the tests with OpenSearch."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from typing import Any

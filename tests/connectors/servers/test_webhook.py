@@ -1,7 +1,5 @@
 """The webhook sink."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

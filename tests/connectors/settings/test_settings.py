@@ -1,7 +1,5 @@
 """Connector configuration files, including those of Kafka Connect."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode
@@ -42,7 +40,7 @@ def test_kafka_connect_file_formats(folder: Path) -> None:
         Path(name).write_text(content)
         [step] = read_settings(name)
         assert step[:3] == ("logs", str(folder / "app.log"), "topic:lines"), name
-        assert step.options == {"errors_tolerance": "none", "tasks_max": 1}
+        assert step.options == {"errors_tolerance": "none", "tasks_max": 1, "format": "text"}
 
 
 def test_translated_connectors_run(cluster: Any, folder: Path) -> None:

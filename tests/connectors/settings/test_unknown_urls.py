@@ -1,7 +1,5 @@
 """A URL that an API does not support is an error, and never becomes a local path."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """ACL validation and filter matching."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.access.acls import Acl, AclFilter, check_acl, decide_create, decide_delete

@@ -1,7 +1,5 @@
 """Authorization decisions and their precedence, following the rules of Kafka's StandardAuthorizer."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.access.acls import Acl, Operation, ResourceType

@@ -1,7 +1,5 @@
 """Client quotas: precedence and validation."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.access.client_quotas import Alteration, Quota, decide_alter, find_quota

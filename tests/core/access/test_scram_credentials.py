@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.access.scram_credentials import decide_alter, describe

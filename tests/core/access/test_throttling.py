@@ -1,7 +1,5 @@
 """Throttle times: values that match Kafka's, and properties that hold for any client behavior."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

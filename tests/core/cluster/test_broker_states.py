@@ -1,7 +1,5 @@
 """Broker registration, fencing, unfencing and shutdown, and their immediate effect on partitions."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.cluster.broker_states import (

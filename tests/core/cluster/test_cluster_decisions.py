@@ -6,8 +6,6 @@ ISR has it. A broker joins the ISR through `alter_partition` once it has caught 
 With eligible leader replicas, a broker can also crash and lose its records, and the minimum ISR can change.
 """
 
-from __future__ import annotations
-
 import msgspec
 from hypothesis import settings
 from hypothesis import strategies as st

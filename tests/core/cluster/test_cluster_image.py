@@ -1,7 +1,5 @@
 """The cluster image: the effect of each record, serialization, checkpoints and older formats."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

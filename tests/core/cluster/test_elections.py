@@ -1,7 +1,5 @@
 """Manual leader elections, per-partition errors, and rebalancing to preferred leaders."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.cluster.cluster_image import ClusterImage

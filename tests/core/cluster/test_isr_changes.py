@@ -1,7 +1,5 @@
 """AlterPartition: the compare-and-swap, its errors in Kafka's order, and completing reassignments."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

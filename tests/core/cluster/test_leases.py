@@ -1,7 +1,5 @@
 """Broker leases: expiry, broken connections, a stalled checker, and controller eligibility."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Changes to one partition: leader choice, the last in-sync replica, reassignments and epochs."""
 
-from __future__ import annotations
-
 from itertools import permutations, product
 
 import pytest

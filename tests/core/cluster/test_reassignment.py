@@ -1,7 +1,5 @@
 """Starting, replacing, completing and cancelling reassignments, and adding replicas to internal topics."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.cluster.broker_states import fence

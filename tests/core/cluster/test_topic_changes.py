@@ -1,7 +1,5 @@
 """The controller's decisions about topics."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

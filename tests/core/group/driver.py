@@ -1,7 +1,5 @@
 """Drive the state machine of a group with exact times."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from streamlog.core.group import group_events as events

@@ -1,7 +1,5 @@
 """The assignors, checked against Kafka's fixtures and a naive model of all small cases, and for speed."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import sys

@@ -1,7 +1,5 @@
 """Timeouts, offset expiry and replay for groups of the consumer protocol (KIP-848)."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The encoding of subscriptions and assignments, as specified in Kafka's ConsumerProtocol*.json."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

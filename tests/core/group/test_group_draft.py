@@ -1,7 +1,5 @@
 """`GroupDraft`, which collects the changes of one group decision."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Events and replies are plain frozen values."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 

@@ -1,7 +1,5 @@
 """The state machine invariants of a group over random histories, and cases that the scripted tests omit."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Group membership requests: edge cases that the scripted tests omit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

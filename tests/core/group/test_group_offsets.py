@@ -1,7 +1,5 @@
 """Committed offsets: edge cases that the scripted tests omit."""
 
-from __future__ import annotations
-
 from streamlog.core.group import group_events as events
 from streamlog.core.group.consumer_protocol import Subscription, encode_subscription
 from streamlog.core.group.group_machine import GroupMachine

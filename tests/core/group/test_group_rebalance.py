@@ -1,7 +1,5 @@
 """Timing of the join phase, in exact milliseconds: edge cases that the scripted tests omit."""
 
-from __future__ import annotations
-
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_machine import GroupMachine
 from streamlog.core.group.group_state import NEW_MEMBER_JOIN_TIMEOUT_MS, GroupLimits, State

@@ -1,7 +1,5 @@
 """The __consumer_offsets format, as specified in Kafka's OffsetCommit*.json and GroupMetadata*.json."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.group.group_records import (

@@ -1,7 +1,5 @@
 """Heartbeats and session expiry, in exact milliseconds."""
 
-from __future__ import annotations
-
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import State
 from streamlog.errors import IllegalGenerationError, RebalanceInProgressError, UnknownMemberIdError

@@ -1,7 +1,5 @@
 """Group state: valid transitions, the protocol vote, the stored form and the invariant check."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

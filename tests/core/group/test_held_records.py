@@ -1,7 +1,5 @@
 """Replaying a log with transactions: records are held until their commit marker."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

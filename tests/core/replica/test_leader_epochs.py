@@ -1,7 +1,5 @@
 """Leader epoch history: fixed cases, and the property that two logs always find where they diverge."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A leader's view of its followers: every sequence of commands preserves the invariants."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

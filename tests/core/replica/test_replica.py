@@ -1,7 +1,5 @@
 """The offsets of one replica: how each operation changes them, and what it rejects."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.core.replica.replica import (

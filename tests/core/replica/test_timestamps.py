@@ -1,7 +1,5 @@
 """Validation of record timestamps against a topic's limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.config import TopicConfig

@@ -1,7 +1,5 @@
 """The rules of a share group, without a broker."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
@@ -35,7 +33,9 @@ class Group:
         self.stored = {key: value for key, value in (self.stored | dict(decision.records)).items() if value}
         replayed = state_of(self.stored)
         state = self.machine.state
-        assert (replayed.settings, replayed.members) == (state.settings, state.members)
+        assert (replayed.settings, replayed.members.keys()) == (state.settings, state.members.keys())
+        if decision.records and getattr(event, "member", None):  # otherwise its sequence number is not stored
+            assert replayed.members.get(event.member_id) == state.members.get(event.member_id)
         assert spans_of(replayed) == spans_of(state)
         return decision.replies[0][1]
 

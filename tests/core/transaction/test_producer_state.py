@@ -1,7 +1,5 @@
 """A partition's producer state: a fold over batch headers, checked against a naive model."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

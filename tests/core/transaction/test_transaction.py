@@ -1,7 +1,5 @@
 """The state of one transactional ID: every request in every state, and its stored format."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

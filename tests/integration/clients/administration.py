@@ -1,7 +1,5 @@
 """Scenarios for admin clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.clients.client import Client, ClientError

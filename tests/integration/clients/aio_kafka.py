@@ -1,7 +1,5 @@
 """The driver for aiokafka, which runs its event loop in a separate thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Coroutine, Iterable, Mapping

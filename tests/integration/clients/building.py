@@ -1,7 +1,5 @@
 """Build programs in other languages outside the checkout, and cache them until their sources change."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

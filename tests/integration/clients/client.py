@@ -6,8 +6,6 @@ A driver adds no retries or waits to those of the library. Keys and values are b
 library lacks raises NotInClientError, and the table in the documentation marks it as unsupported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """The driver for confluent-kafka (librdkafka)."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

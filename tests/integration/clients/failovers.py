@@ -1,7 +1,5 @@
 """Scenarios in which clients must survive broker crashes and a cluster restart."""
 
-from __future__ import annotations
-
 import threading
 
 import streamlog

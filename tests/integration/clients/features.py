@@ -1,7 +1,5 @@
 """The scenario that tests each feature of a client."""
 
-from __future__ import annotations
-
 from tests.integration.clients import administration, failovers, scenarios
 
 SCENARIOS = {**vars(administration), **vars(failovers), **vars(scenarios)}

@@ -1,7 +1,5 @@
 """The driver for the Java client, implemented in `java/src/Driver.java`."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from tests.integration.clients import program

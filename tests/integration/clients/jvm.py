@@ -1,7 +1,5 @@
 """Build the Java programs in this folder from `NAME/src/`, with the libraries in `NAME/pom.xml`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The driver for kafkajs, implemented in `javascript/driver.js`. Packages are installed once per version."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from functools import cache

@@ -3,8 +3,6 @@
 This module imports no client, so that the documentation can be generated without any installed.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

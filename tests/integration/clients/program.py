@@ -7,8 +7,6 @@ One subprocess serves the whole test session and holds all clients, producers an
 are sent as Latin-1 strings.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import subprocess

@@ -4,8 +4,6 @@ Each function is one feature of `matrix.py`. It receives a cluster with a listen
 failures are in `failovers.py` and admin operations in `administration.py`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The group scenarios, with the clients that support `group.protocol=consumer` (KIP-848)."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Kafka Streams and the Kafka sources of Spark and Flink count the records of a topic on the listener."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

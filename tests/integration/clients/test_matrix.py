@@ -1,6 +1,4 @@
-"""Test every client with every feature of the table in docs/internals/listener.md."""
-
-from __future__ import annotations
+"""Test every client with every feature. docs/internals/listener.md lists the exceptions."""
 
 import shutil
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Both receive the same confluent-kafka calls. If the mock is fixed, its test fail
 must be removed from the listener's documentation.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Clients that assume a recent broker and use fixed API versions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

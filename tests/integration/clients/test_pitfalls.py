@@ -3,8 +3,6 @@
 `test_matrix.py` covers some of them with real clients: the five codecs (17) and membership changes (9).
 """
 
-from __future__ import annotations
-
 import gzip
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Share consumers (KIP-932) of confluent-kafka and Java, and Kafka's tool for their groups."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@
 as that script spells it, because CI permits only skips for systems that could not be installed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Start a MariaDB server on a free port of 127.0.0.1."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

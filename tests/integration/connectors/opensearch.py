@@ -8,8 +8,6 @@ The server is shared because it takes half a minute to start on a busy machine. 
 process exits, so the server stops even if the tests are killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Fixtures and helpers for change data capture tests: one server per module and one database per test."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

@@ -6,8 +6,6 @@ The kill comes DELAY_MS after the connector VICTIM (`source`, `sink` or `none`) 
 process exits normally if it has copied everything before that.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A SeaweedFS server that provides S3 for tests, on free ports of 127.0.0.1."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

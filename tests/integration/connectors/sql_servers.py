@@ -1,7 +1,5 @@
 """Fixtures that run a test on PostgreSQL and on MariaDB."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The combinations of sources and sinks that need PostgreSQL or MariaDB."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -3,8 +3,6 @@
 The worker is configured as described in docs/kafka-connect.md.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The quickstart's log aggregation pipeline, from rotating log files through a topic to OpenSearch."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The file source under real logrotate, with a busy writer, identical first lines and random stops."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import random

@@ -1,7 +1,5 @@
 """The search sink against a real OpenSearch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

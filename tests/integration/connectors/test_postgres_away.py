@@ -1,7 +1,5 @@
 """A PostgreSQL server that is unavailable, restarts, or cannot provide its change log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import psycopg

@@ -1,7 +1,5 @@
 """Change data capture from a real PostgreSQL server into topics."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from collections import defaultdict
@@ -303,7 +301,9 @@ def test_several_tables(cluster, tables: Tables) -> None:
 
 def test_table_without_a_key_is_append_only(cluster, tables: Tables) -> None:
     """The application can still update and delete its rows."""
-    tables.run("CREATE TABLE log (line TEXT)", "INSERT INTO log VALUES ('a')")
+    tables.run(
+        "CREATE TABLE log (line TEXT); ALTER TABLE log REPLICA IDENTITY FULL", "INSERT INTO log VALUES ('a')"
+    )
     assert summary(copy(cluster, tables.url, "log")) == [("r", None, b'{"line":"a"}')]
     tables.run("INSERT INTO log VALUES ('b')")
     assert summary(copy(cluster, tables.url, "log")) == [("c", None, b'{"line":"b"}')]
@@ -313,7 +313,7 @@ def test_table_without_a_key_is_append_only(cluster, tables: Tables) -> None:
 def test_topic_per_table(cluster, tables: Tables) -> None:
     tables.run(
         "CREATE TABLE orders (id INT PRIMARY KEY)",
-        'CREATE TABLE "log lines" (line TEXT)',
+        'CREATE TABLE "log lines" (line TEXT); ALTER TABLE "log lines" REPLICA IDENTITY FULL',
         "INSERT INTO orders VALUES (1)",
     )
     for statement in (
@@ -363,6 +363,7 @@ def test_invalid_arguments(cluster, tables: Tables) -> None:
             copy(cluster, tables.url, given)
     with pytest.raises(ConnectorError, match="publication 'p' does not have orders"):
         copy(cluster, tables.url, "orders", publication="p")
+    tables.run("ALTER TABLE log REPLICA IDENTITY FULL")
     assert summary(copy(cluster, tables.url, "log", publication="p")) == []
     with pytest.raises(ConnectorError, match="the stored position is for"):
         copy(cluster, tables.url, "orders")

@@ -74,15 +74,16 @@ def test_earlier_rows_have_the_default(cluster, captured, definition, default, l
     copy(cluster, captured.url, "t")
     export(cluster, "copy", evolving())
     captured.run(f"UPDATE t SET b = {literal} WHERE id = 3", "VACUUM FULL t")
-    assert len(copy(cluster, captured.url, "t")) == 1
+    # The vacuum removes the default from the column's entry, so the table is read again.
+    assert len(copy(cluster, captured.url, "t")) == 1 + 3
     expected = [default, None, other]
     assert [row.b for row in cluster.sql("SELECT * FROM t ORDER BY id")] == expected
     assert [row.b for row in cluster.sql("SELECT b FROM t WHERE id = 1")] == [default]
     if "JSONB" not in definition:  # Arrow has no type for a column of objects and arrays.
         topic = cluster.topic("t")
         assert topic.to_arrow(latest=True).sort_by("id")["b"].to_pylist() == expected
-        assert topic.arrow_batches().read_all()["b"].to_pylist()[:4] == [default] * 3 + [None]
-        assert '"b"' not in topic.to_arrow(value="str")["value"][0].as_py()
+        assert topic.arrow_batches(latest=False).read_all()["b"].to_pylist()[:4] == [default] * 3 + [None]
+        assert '"b"' not in topic.to_arrow(value="str", latest=False)["value"][0].as_py()
 
     export(cluster, "copy", evolving())
     export(cluster, "later", evolving("later"))
@@ -182,7 +183,11 @@ def test_migration_while_the_connectors_run(cluster, captured) -> None:
 
 
 def test_default_reaches_the_rows_of_a_table_without_a_key(cluster, tables: Tables) -> None:
-    tables.run("CREATE TABLE t (id INT); INSERT INTO t VALUES (1)", "CREATE TABLE own (id INT)")
+    tables.run(
+        "CREATE TABLE t (id INT); INSERT INTO t VALUES (1)",
+        "CREATE TABLE own (id INT)",
+        "ALTER TABLE t REPLICA IDENTITY FULL",
+    )
     copy(cluster, tables.url, "t")
     export(cluster, "copy", evolving())
     tables.run("ALTER TABLE t ADD b INT DEFAULT 7")

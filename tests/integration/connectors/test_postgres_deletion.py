@@ -1,7 +1,5 @@
 """`connect reset` and `connect delete` drop the replication slot."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """A table that is copied through a topic into another database keeps all its values."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

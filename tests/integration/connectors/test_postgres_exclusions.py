@@ -36,14 +36,6 @@ MIGRATIONS = {  # The statements, and the columns that must be copied afterwards
         "id n",
     ),
     "neighbor renamed": (["ALTER TABLE t RENAME note TO x; ALTER TABLE t RENAME password TO note"], "id x n"),
-    "added and renamed": (
-        [
-            "ALTER TABLE t DROP password; ALTER TABLE t ADD password TEXT",
-            f"UPDATE t SET password = '{SECRET}'",
-            "ALTER TABLE t RENAME password TO hash; ALTER TABLE t ADD password TEXT",
-        ],
-        "id note n",
-    ),
     "rewritten": (
         ["ALTER TABLE t RENAME password TO a; ALTER TABLE t ALTER a TYPE VARCHAR(9), ADD b INT"],
         "id note n b",
@@ -87,15 +79,9 @@ def test_column_stays_excluded_in_changes_and_new_snapshots(cluster, people, mig
     assert list(last_row(cluster)) == columns.split()
 
 
-LATER_COLUMN = (
-    ["ALTER TABLE t DROP password, ADD password TEXT", WRITE, "ALTER TABLE t ADD b INT"],
-    "id note n b",
-)
-
-
-@pytest.mark.parametrize("migration", [*MIGRATIONS, "later column"])
+@pytest.mark.parametrize("migration", MIGRATIONS)
 def test_running_capture_that_lags_behind_a_whole_migration(people, migration):
-    statements, columns = MIGRATIONS.get(migration, LATER_COLUMN)
+    statements, columns = MIGRATIONS[migration]
     source = connectors.postgres(people.url, "t", exclude="password")
     with closing(source(catch_up(source, None)[1])) as batches:
         next(batches)
@@ -106,32 +92,45 @@ def test_running_capture_that_lags_behind_a_whole_migration(people, migration):
     assert SECRET not in str(rows) and list(rows[-1]) == columns.split()
 
 
-READDED = f"ALTER TABLE t DROP password, ADD password TEXT; UPDATE t SET password = '{SECRET}'"
-LAST_COLUMN = {
-    "renamed": ([WRITE, READDED, "ALTER TABLE t RENAME password TO hash"], "id note n"),
-    "in one transaction": ([f"{WRITE}; {READDED}; ALTER TABLE t RENAME password TO hash"], "id note n"),
-    "replaced": ([WRITE, "ALTER TABLE t DROP password, ADD b TEXT"], "id note n b"),
-}
+READDED = f"ALTER TABLE t ADD password TEXT; UPDATE t SET password = '{SECRET}'"
+RENAMED = "ALTER TABLE t RENAME password TO hash"
 
 
-@pytest.mark.parametrize("migration", LAST_COLUMN)
-def test_last_column_that_is_dropped_while_the_capture_lags(people, migration):
-    statements, columns = LAST_COLUMN[migration]
-    people.run("ALTER TABLE t DROP password, ADD password TEXT")
-    source = connectors.postgres(people.url, "t", exclude="password")
-    with closing(source(catch_up(source, None)[1])) as batches:
-        next(batches)
-        people.run(*statements, "UPDATE t SET n = 100")
-        rows = []
-        while not rows or rows[-1]["n"] != 100:
-            rows += [json.loads(record.value) for record in next(batches)[0]]
-    assert SECRET not in str(rows) and list(rows[-1]) == columns.split()
+@pytest.mark.parametrize("is_running", [False, True])
+def test_capture_stops_if_a_new_column_may_replace_an_excluded_one(cluster, people, is_running):
+    copy(cluster, people.url, "t", exclude="password")
+    migration = f"ALTER TABLE t DROP password, ADD password TEXT; {RENAMED}; UPDATE t SET hash = '{SECRET}'"
+    if is_running:
+        with connectors.Worker(cluster) as worker, pytest.raises(ConnectorError, match="gained 'hash'"):
+            worker.source("from-t", connectors.postgres(people.url, "t", exclude="password"), to="t")
+            people.run(WRITE)
+            until(lambda: worker.copied)
+            people.run(migration)
+            worker.run(stop_at_end=True)
+    else:
+        people.run(migration)
+    with pytest.raises(ConnectorError, match="lost the excluded column 'password' and gained 'hash'"):
+        copy(cluster, people.url, "t", exclude="password")
+    assert len(copy(cluster, people.url, "t", exclude=["password", "hash"])) == 1
+    assert list(last_row(cluster)) == ["id", "note", "n"]
+    [row] = copy(cluster, people.url, "t", exclude="password")
+    assert json.loads(row.value)["hash"] == SECRET
 
 
-@pytest.mark.parametrize("migration", LAST_COLUMN)
-def test_last_column_that_is_dropped_while_the_capture_is_stopped(cluster, people, migration):
-    statements, columns = LAST_COLUMN[migration]
-    people.run("ALTER TABLE t DROP password, ADD password TEXT")
+@pytest.mark.parametrize(
+    ("statements", "columns"),
+    [
+        ([READDED, RENAMED], "id note n"),
+        ([f"{WRITE}; {READDED}; {RENAMED}"], "id note n"),
+        ([READDED, f"{RENAMED}; ALTER TABLE t ADD password TEXT"], "id note n"),
+        ([WRITE, "ALTER TABLE t ADD b TEXT"], "id note n b"),
+    ],
+)
+def test_column_that_is_added_after_the_excluded_one_was_seen_to_be_dropped(
+    cluster, people, statements, columns
+):
+    copy(cluster, people.url, "t", exclude="password")
+    people.run("ALTER TABLE t DROP password")
     copy(cluster, people.url, "t", exclude="password")
     people.run(*statements, "UPDATE t SET n = 100")
     copy(cluster, people.url, "t", exclude="password")

@@ -1,7 +1,5 @@
 """Each row is copied between databases exactly once by a process that is killed repeatedly."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -3,7 +3,7 @@
 import json
 import re
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 
 import pytest
 
@@ -35,6 +35,7 @@ REREAD = {
     "added again later": [ALTER + "DROP a", WRITE, None, ALTER + "ADD a TEXT"],
     "added twice": [ALTER + "ADD b INT", "UPDATE t SET b = 1", ALTER + "DROP b", ALTER + "ADD b INT"],
     "constant default": [ALTER + "ADD b INT DEFAULT 7"],
+    "constant default and vacuumed": [ALTER + "ADD b INT DEFAULT 7", "VACUUM FULL t"],
     "volatile default": [ALTER + "ADD b INT DEFAULT random() * 1000"],
     "identity": [ALTER + "ADD b INT GENERATED ALWAYS AS IDENTITY"],
     "enum label": ["ALTER TYPE mood RENAME VALUE 'good' TO 'fine'"],
@@ -45,7 +46,6 @@ NOT_REREAD = {
     "dropped": [ALTER + "DROP a"],
     "constraints": [ALTER + "ALTER n SET NOT NULL, ADD UNIQUE (a), ALTER a TYPE VARCHAR"],
     "vacuumed": ["VACUUM FULL t"],
-    "altered and vacuumed": [ALTER + "ALTER n SET NOT NULL", "VACUUM FULL t"],
     "new enum label": ["ALTER TYPE mood ADD VALUE 'other'"],
 }
 TRUNCATIONS = {
@@ -55,10 +55,17 @@ TRUNCATIONS = {
     ],
 }
 MIGRATIONS = REREAD | NOT_REREAD | TRUNCATIONS
+NEW_PARTITION = ["CREATE TABLE p3 PARTITION OF t DEFAULT", "INSERT INTO t (id) VALUES (200)"]
 PARTITIONS = {
     "attached": [
         "CREATE TABLE p3 (LIKE t); INSERT INTO p3 (id) VALUES (200); " + ALTER + "ATTACH PARTITION p3 DEFAULT"
     ],
+    "filled in a savepoint": [
+        "BEGIN; CREATE TABLE p3 (LIKE t); SAVEPOINT s; INSERT INTO p3 (id) VALUES (200); RELEASE s; "
+        f"{ALTER}ATTACH PARTITION p3 DEFAULT; COMMIT"
+    ],
+    "loaded twice": [*NEW_PARTITION, "TRUNCATE p3", "INSERT INTO t (id) VALUES (201)"],
+    "added and dropped": [*NEW_PARTITION, "DROP TABLE p3"],
     "detached": [ALTER + "DETACH PARTITION p1"],
     "detached for a while": [
         ALTER + "DETACH PARTITION p1",
@@ -72,11 +79,6 @@ PARTITIONS = {
 PARTITIONED = """PARTITION BY RANGE (id);
 CREATE TABLE p1 PARTITION OF t FOR VALUES FROM (0) TO (3); CREATE TABLE p2 PARTITION OF t FOR VALUES FROM (3) TO (100)
 """
-NEW_PARTITION = [
-    "CREATE TABLE p3 PARTITION OF t DEFAULT",
-    "INSERT INTO t (id) VALUES (200)",
-    "VACUUM FULL p1",
-]
 
 
 class Capture:
@@ -89,6 +91,8 @@ class Capture:
 
     def create(self, key: str = ", PRIMARY KEY (id)", more: str = "") -> None:
         self.tables.run("CREATE TYPE mood AS ENUM ('good')", f"CREATE TABLE t ({COLUMNS}{key}) {more}", ROWS)
+        if not key:
+            self.tables.run(ALTER + "REPLICA IDENTITY FULL")
 
     def start(self, worker, name: str = "capture") -> None:
         self.cluster.create_topic(self.topic, partitions=2, exist_ok=True)
@@ -165,11 +169,25 @@ def test_copies_follow_the_partitions(capture, migration, is_running) -> None:
     capture.assert_equal()
 
 
-@pytest.mark.parametrize("key", [", PRIMARY KEY (id)", ""])
-def test_new_partition_causes_no_snapshot(capture, key, caplog) -> None:
-    capture.create(key, PARTITIONED)
+@pytest.mark.parametrize(
+    ("statements", "count"),
+    [(NEW_PARTITION, 1), (PARTITIONS["attached"], 1), (["VACUUM FULL p1"], 2), (["DROP TABLE p1"], 2)],
+)
+def test_other_partitions_are_not_read_again(capture, statements, count) -> None:
+    capture.create(more=PARTITIONED)
     capture.run()
-    assert capture.migrate(NEW_PARTITION) == 1 and not caplog.text
+    assert capture.migrate(statements) == count
+
+
+@pytest.mark.parametrize("key", [", PRIMARY KEY (id)", ""])
+def test_capture_of_only_inserts_repeats_no_row(capture, key) -> None:
+    capture.create(key, PARTITIONED)
+    capture.options = {"publication": "p"}
+    options = "publish = 'insert', publish_via_partition_root = true"
+    capture.migrate([f"CREATE PUBLICATION p FOR TABLE t WITH ({options})"])
+    assert capture.migrate([*NEW_PARTITION, ALTER + "ADD b INT", "VACUUM FULL p1"]) == 1
+    attach = f"CREATE TABLE p4 (LIKE t); {ALTER}ATTACH PARTITION p4 FOR VALUES FROM (300) TO (400)"
+    assert capture.migrate([attach, "INSERT INTO t (id) VALUES (300)", "VACUUM FULL t"]) == 1
 
 
 @pytest.mark.parametrize(
@@ -355,18 +373,54 @@ def test_lost_key_is_restored(capture) -> None:
 
 
 @pytest.mark.parametrize(
-    "statement", [WRITE, "DELETE FROM t WHERE id = 1", *REREAD["renamed"], *REREAD["rewritten"]]
+    "migration",
+    [
+        [WRITE, "SELECT pg_stat_reset()"],
+        ["DELETE FROM t WHERE id = 1"],
+        [ALTER + "REPLICA IDENTITY DEFAULT"],
+        *map(REREAD.get, ["renamed", "rewritten", "constant default and vacuumed"]),
+    ],
 )
-def test_table_without_a_key_is_captured_only_while_it_gets_inserts(capture, statement) -> None:
-    capture.tables.require_version(15)
+def test_table_without_a_key_is_captured_only_while_it_gets_inserts(capture, migration) -> None:
     capture.create(key="")
     capture.run()
     assert capture.migrate([ALTER + "ADD c INT DEFAULT 7", "INSERT INTO t (id) VALUES (8)"]) == 1
-    assert capture.migrate(["VACUUM FULL t"]) == 0
-    for statements in ([statement, "INSERT INTO t (id) VALUES (9)", "SELECT pg_stat_force_next_flush()"], []):
-        with pytest.raises(ConnectorError, match=r"primary key.* new topic") as error:
+    assert capture.migrate([f"BEGIN; {WRITE}; ROLLBACK", ALTER + "ADD d INT", "VACUUM FULL t"]) == 0
+    for statements in ([*migration, "INSERT INTO t (id) VALUES (9)"], []):
+        with pytest.raises(ConnectorError, match="primary key") as error:
             capture.migrate(statements)
     assert capture.migrate([str(error.value).partition("inserts, run ")[2]]) == 1
+
+
+@pytest.mark.parametrize("step", [r"\(run (.*?)\)", "inserts, run (.*)"])
+def test_table_without_an_identity_that_an_earlier_release_began(capture, step) -> None:
+    capture.create(key="")
+    with connectors.Worker(capture.cluster) as worker:
+        capture.start(worker)
+        worker.run(stop_at_end=True)
+        position = dict(worker.offsets("capture"))
+        del position["last"]
+        position["layouts"] = [{**position["layouts"][0], "operations": ["insert", "truncate"], "writes": {}}]
+        worker.alter_offsets("capture", position)
+    slot = position["slot"]
+    capture.tables.run(
+        f"ALTER PUBLICATION {slot} DROP TABLE t; ALTER PUBLICATION {slot}_new_rows ADD TABLE t"
+    )
+    with pytest.raises(ConnectorError, match="no primary key") as error:
+        capture.migrate([ALTER + "REPLICA IDENTITY DEFAULT", "INSERT INTO t (id) VALUES (9)"])
+    assert capture.migrate([re.search(step, str(error.value))[1]]) == 1
+    with nullcontext() if "inserts" in step else pytest.raises(ConnectorError, match="has had updates"):
+        assert capture.migrate([WRITE]) == 0
+
+
+def test_table_that_regains_its_identity_is_read_again(capture) -> None:
+    capture.create()
+    capture.run()
+    with pytest.raises(ConnectorError, match="REPLICA IDENTITY NOTHING"):
+        capture.migrate([ALTER + "REPLICA IDENTITY NOTHING"])
+    capture.migrate([WRITE, "DELETE FROM t WHERE id = 1", ALTER + "REPLICA IDENTITY DEFAULT"])
+    assert capture.migrate([WRITE]) == 1
+    capture.assert_equal()
 
 
 @pytest.mark.parametrize("is_reset", [False, True])

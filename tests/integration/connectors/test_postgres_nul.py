@@ -1,7 +1,5 @@
 """NUL characters on their way to PostgreSQL, whose text types cannot store them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

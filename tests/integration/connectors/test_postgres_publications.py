@@ -1,7 +1,5 @@
 """Existing publications, row-level security, and tables that the log reports only in part."""
 
-from __future__ import annotations
-
 import json
 
 import pytest
@@ -120,14 +118,12 @@ def test_publication_without_all_operations_is_reported(cluster, tables: Tables,
     assert "'p' does not publish DELETE, TRUNCATE" in caplog.text
 
 
-def test_publication_that_blocks_updates_is_reported_once_and_shown_in_the_details(
-    tables: Tables, caplog
-) -> None:
-    tables.run("CREATE TABLE t (id INT)", "CREATE PUBLICATION p FOR TABLE t")
+def test_limitation_is_reported_once_and_shown_in_the_details(tables: Tables, caplog) -> None:
+    tables.run("CREATE TABLE t (id INT)", "CREATE PUBLICATION p FOR TABLE t WITH (publish = 'insert')")
     source = connectors.postgres(tables.url, "t", publication="p")
     catch_up(source, catch_up(source, None)[1])
     [text] = source.details()["warnings"]
-    assert "reject its updates and deletes, because it has no primary key" in text
+    assert "does not publish UPDATE" in text
     assert caplog.messages == [f"connector 'streamlog', {text}"]
 
 

@@ -1,7 +1,5 @@
 """Random changes to related tables reach an identical copy, although the connectors are killed repeatedly."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,9 +1,7 @@
 """The change data capture source does not break the application or delay the server's shutdown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import psycopg
 import pytest
@@ -43,6 +41,7 @@ def own_server() -> Iterator[Server]:
     ("definition", "reason"),
     [
         ("CREATE TABLE t (id INT, n INT)", "no primary key"),
+        (PARTITIONED.format("id INT, n INT") + "; ALTER TABLE part REPLICA IDENTITY FULL", "no primary key"),
         ("CREATE TABLE t (id INT PRIMARY KEY DEFERRABLE, n INT)", "DEFERRABLE"),
         ("CREATE TABLE t (id INT PRIMARY KEY, n INT); ALTER TABLE t REPLICA IDENTITY NOTHING", "NOTHING"),
         (PARTITIONED.format("id INT PRIMARY KEY DEFERRABLE, n INT"), "DEFERRABLE"),
@@ -62,15 +61,19 @@ def own_server() -> Iterator[Server]:
         ),
     ],
 )
-def test_table_without_usable_identity_is_append_only(cluster, tables: Tables, definition, reason):
-    tables.require_version(15)
+def test_table_without_usable_identity_needs_a_publication_of_inserts(
+    cluster, tables: Tables, definition, reason
+):
     tables.run(definition, "INSERT INTO t VALUES (1, 0)")
-    assert len(copy(cluster, tables.url, "t")) == 1
-    tables.run("INSERT INTO t VALUES (2, 5)")
-    assert [value for _, _, value in summary(copy(cluster, tables.url, "t"))] == [b'{"id":2,"n":5}']
-    tables.run("UPDATE t SET n = n + 1", "SELECT pg_stat_force_next_flush()")
-    with pytest.raises(ConnectorError, match=f"has had updates or deletes.*{reason}"):
+    with pytest.raises(ConnectorError, match=f"cannot be captured.*{reason}") as error:
         copy(cluster, tables.url, "t")
+    assert tables.replication_objects() == []
+    tables.run(str(error.value).partition("publication= after ")[2])
+    assert len(copy(cluster, tables.url, "t", publication="name")) == 1
+    tables.run("UPDATE t SET n = n + 1", "INSERT INTO t VALUES (2, 5)")
+    assert [value for _, _, value in summary(copy(cluster, tables.url, "t", publication="name"))] == [
+        b'{"id":2,"n":5}'
+    ]
 
 
 def test_generated_column_in_the_identity_does_not_block_updates(cluster, tables: Tables) -> None:
@@ -82,9 +85,13 @@ def test_generated_column_in_the_identity_does_not_block_updates(cluster, tables
         "ALTER TABLE b REPLICA IDENTITY FULL",
         "INSERT INTO a VALUES (1, 1), (1, 2); INSERT INTO b VALUES (1, 1)",
     )
-    keys = [record.key for record in copy(cluster, tables.url, "a", to="a")]
-    assert keys in ([None, None], [b'{"id":1,"g":2}', b'{"id":1,"g":3}'])  # never part of the key
-    copy(cluster, tables.url, "b", to="b")
+    with nullcontext() if is_virtual else pytest.raises(ConnectorError, match="its key includes g"):
+        assert [record.key for record in copy(cluster, tables.url, "a", to="a")] == [
+            b'{"id":1,"g":2}',
+            b'{"id":1,"g":3}',
+        ]
+    with pytest.raises(ConnectorError, match="generated column") if is_virtual else nullcontext():
+        copy(cluster, tables.url, "b", to="b")
     tables.run("UPDATE a SET n = n + 5", "UPDATE b SET n = 5")
 
 
@@ -120,8 +127,11 @@ def test_dropped_primary_key_is_unpublished_at_start(tables: Tables, has_second_
         catch_up(source, position)
     tables.run("UPDATE t SET id = 3")
     tables.run("ALTER TABLE t ADD PRIMARY KEY (id)")
-    with pytest.raises(ConnectorError, match=r"only its inserts were published. Changes are lost"):
-        catch_up(source, position)
+    if has_second_publication:
+        assert summary(catch_up(source, position)[0])[-1] == ("u", b'{"id":3}', b'{"id":3}')
+    else:
+        with pytest.raises(ConnectorError, match=r"only its inserts were published. Changes are lost"):
+            catch_up(source, position)
 
 
 @pytest.mark.parametrize(
@@ -160,7 +170,7 @@ def test_rejected_tables_leave_nothing_behind(cluster, tables: Tables, names, op
 def test_missing_privilege_leaves_nothing_behind(cluster, tables: Tables, attributes, grant, message) -> None:
     role, url = tables.url_of_new_role(attributes)
     tables.run(
-        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT)",
+        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY)",
         f"GRANT CREATE ON DATABASE {tables.connection.info.dbname} TO {role}",
         f"ALTER TABLE a OWNER TO {role}",
         grant.format(role),
@@ -225,6 +235,39 @@ def test_server_shuts_down_while_a_batch_is_being_processed(own_server: Server) 
             next(batches)
     own_server.start()
     assert summary(catch_up(source, position)[0]) == [("c", b'{"id":1}', b'{"id":1}')]
+
+
+@pytest.mark.parametrize("later_rows", [1, 5_000])
+def test_restored_database_stops_the_capture(cluster, own_server: Server, later_rows: int) -> None:
+    def restarted_after(action, *arguments) -> None:
+        own_server.shut_down()
+        action(*arguments)
+        own_server.start()
+
+    def run(statement: str) -> int:
+        with psycopg.connect(own_server.url, autocommit=True) as connection:
+            connection.execute(statement)
+        return len(copy(cluster, own_server.url, "t"))
+
+    assert run("CREATE TABLE t (id INT PRIMARY KEY)") == 0
+    restarted_after(own_server.back_up)
+    assert run("INSERT INTO t SELECT generate_series(-100, -1)") == 100
+    own_server.stop()
+    own_server.start()
+    assert run("INSERT INTO t VALUES (0)") == 1
+    restarted_after(own_server.restore)
+    with pytest.raises(ConnectorError, match=r"was restored.* reset the connector"):
+        run(f"INSERT INTO t SELECT generate_series(1, {later_rows})")
+    cluster.connectors.reset("from-t", url=own_server.url)
+    assert run("SELECT") == 101 + later_rows
+
+
+def test_statement_timeout_of_the_database_does_not_apply(tables: Tables) -> None:
+    tables.run(
+        "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 20000)",
+        f"ALTER DATABASE {tables.connection.info.dbname} SET statement_timeout = 1",
+    )
+    assert len(catch_up(connectors.postgres(tables.url, "t"), None)[0]) == 20_000
 
 
 def test_snapshot_locks_only_the_table_being_read(tables: Tables) -> None:

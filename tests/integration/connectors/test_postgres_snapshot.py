@@ -1,7 +1,5 @@
 """The initial snapshot: its order, and resuming it after tables have been rewritten."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest
@@ -94,7 +92,16 @@ def test_only_a_rewritten_table_that_is_begun_is_read_again(tables: Tables, sour
         "memberships",
         "checked",
         "lsn",
+        "last",
     }
+
+
+def test_source_without_a_topic_reads_all_partitions_after_its_truncation_record(
+    tables: Tables, source
+) -> None:
+    records, position = catch_up(source, None)
+    tables.run("DROP TABLE b1")
+    assert_copied_once(tables, records + catch_up(source, position)[0])
 
 
 @pytest.mark.parametrize("rewrite", REWRITES)

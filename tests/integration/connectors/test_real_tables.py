@@ -1,7 +1,5 @@
 """The SQL sink with the column types, triggers and settings that only PostgreSQL or MariaDB has."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sinks that write to a real S3-compatible server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The SQL sink and the query source on PostgreSQL and MariaDB, including the tests that also run on SQLite."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

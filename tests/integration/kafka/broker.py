@@ -6,8 +6,6 @@ Each test process holds a shared lock on `DIR/users`. A supervisor process stops
 an exclusive lock, so a killed test run leaves no JVM running.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Fixtures for a real Kafka broker, a connection to it, and a unique name for each test."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

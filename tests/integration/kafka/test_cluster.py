@@ -1,7 +1,5 @@
 """Connections, topics and brokers on a real Kafka. `test_same_answers` covers the shared behavior."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

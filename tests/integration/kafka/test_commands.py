@@ -1,7 +1,5 @@
 """The command line on Apache Kafka."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Connectors on a real Kafka cluster."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

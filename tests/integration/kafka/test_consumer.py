@@ -1,7 +1,5 @@
 """Consuming from a real Kafka: groups, rebalance listeners, late topics, waiting and closing."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time
@@ -15,7 +13,9 @@ pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
 
 import streamlog
 from streamlog import Cluster, Consumer, Record, TopicPartition
+from streamlog.backends.kafka.direct_requests import DirectRequests
 from streamlog.backends.kafka.partitions import record_of
+from streamlog.client.services.internals import backend_of
 from streamlog.errors import CommitFailedError, FencedInstanceIdError, IllegalStateError
 
 FAST = {"heartbeat_interval_ms": 100, "fetch_max_wait_ms": 50}
@@ -241,3 +241,18 @@ def test_workers_with_the_consumer_protocol_handle_and_commit_all_records(
     group.run(lambda record: seen.append(int(record.value)), workers=3, stop_at_end=True)
     assert sorted(seen) == list(range(100))
     assert group.offsets() == {(name, 0): 50, (name, 1): 50}
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_commit_metadata_is_stored_and_read_exactly(connected: Cluster, name: str, protocol: str) -> None:
+    fill(connected, name, 2, partitions=2)
+    tp, text = TopicPartition(name, 1), "x" * 24
+    with connected.consumer(group_id=name, group_protocol=protocol, enable_auto_commit=False) as consumer:
+        consumer.subscribe([name])
+        poll_until(lambda: tp in consumer.assignment, consumer)
+        consumer.commit({tp: streamlog.OffsetAndMetadata(1, text)})
+        assert consumer.committed_metadata(tp) == text
+    stored = DirectRequests(backend_of(connected)).ask_coordinator(
+        name, "OffsetFetch", 5, group_id=name, topics=None
+    )
+    assert [partition["metadata"] for partition in stored["topics"][0]["partitions"]] == [text]

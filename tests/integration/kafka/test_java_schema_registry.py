@@ -1,7 +1,5 @@
 """Confluent's Java registry client and Java's Avro exchange records with streamlog through its registry."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`streamlog.aio` on a real Kafka. `tests/backends/kafka/test_loop.py` tests the same through a listener."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

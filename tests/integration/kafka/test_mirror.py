@@ -1,7 +1,5 @@
 """Mirroring to and from a real Kafka, including crashes and group offsets."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

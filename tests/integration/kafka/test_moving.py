@@ -1,7 +1,5 @@
 """Moving programs to a real Kafka and back."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Moving to the clusters that teams have: replicated, older, or not set up for share groups."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """When a broker stops responding, calls time out with an error, and clients recover when it returns."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

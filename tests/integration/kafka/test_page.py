@@ -4,8 +4,6 @@ This covers the README's first program and the examples in docs/ that read their
 runs the same examples in process.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

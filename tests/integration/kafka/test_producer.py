@@ -1,7 +1,5 @@
 """Producing to a real Kafka: futures, callbacks, waiting and error reporting."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from itertools import pairwise

@@ -3,8 +3,6 @@
 Each program receives a cluster and a unique name, and returns the results of its calls.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 Members use the `range` assignor where partition numbers are compared, since `uniform` may choose any.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from functools import partial

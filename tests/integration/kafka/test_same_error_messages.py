@@ -1,7 +1,5 @@
 """For admin requests, the listener sends the same error codes and messages as Apache Kafka."""
 
-from __future__ import annotations
-
 import streamlog
 from tests.support.waiting import until
 from tests.wire.admin_requests import REQUESTS, TOPIC, create, messages_in, producers

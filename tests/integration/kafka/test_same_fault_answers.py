@@ -1,7 +1,5 @@
 """Three Apache Kafka brokers still give the answers that law 9 compares streamlog with (`tests/laws/test_faults.py`)."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

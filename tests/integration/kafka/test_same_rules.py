@@ -4,8 +4,6 @@
 directly to the broker.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@ They cover cases that client libraries reject or never send. Each exchange recei
 name, and returns the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

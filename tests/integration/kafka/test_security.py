@@ -1,7 +1,5 @@
 """Authentication and authorization against a real Kafka, and the errors that they raise."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

@@ -1,7 +1,5 @@
 """Job queues on Apache Kafka: the rules of `tests/spec/share_rules.py`, and the features that Kafka lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Persistent queries on a real Kafka, controlled by a client that does not run them."""
 
-from __future__ import annotations
-
 import streamlog
 from streamlog import Cluster
 from tests.support.waiting import until

@@ -1,7 +1,5 @@
 """A Streams application gives the same results on a directory and on a real Kafka."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

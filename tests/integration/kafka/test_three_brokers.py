@@ -3,8 +3,6 @@
 The checks are one test because starting the cluster takes most of the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

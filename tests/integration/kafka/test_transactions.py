@@ -1,7 +1,5 @@
 """Transactions on a real Kafka: fencing, lost partitions, failed records and multiple connections."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

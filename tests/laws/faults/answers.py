@@ -1,7 +1,5 @@
 """Kafka's recorded answers, and the differences from them that streamlog keeps."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import NamedTuple
@@ -22,7 +20,11 @@ class Difference(NamedTuple):
 # The keys are the subjects of the table "Under faults" in docs/differences-from-kafka.md, which gives the reasons.
 ACCEPTED = {
     "Finding the next leader": Difference(
-        {"send_times_out_before_a_crash_is_noticed": {"send": "ok"}}, only_own_clients=True
+        {
+            "send_times_out_before_a_crash_is_noticed": {"send": "ok"},
+            "offset_commit_waits_at_an_isolated_coordinator": {"commit after the election": "ok"},
+        },
+        only_own_clients=True,
     ),
     "When a producer's call returns": Difference(
         {

@@ -1,10 +1,9 @@
 """Three brokers that can fail, and the passing of time on them. `kafka.py` has the real ones."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from threading import Thread
 from typing import Any
 from zlib import crc32
 
@@ -64,6 +63,12 @@ class Brokers:
 
     def skip(self, seconds: float) -> None:
         """Move the brokers' clock ahead, if possible. The caller still waits for the effect that it needs."""
+
+    def in_background(self, call: Callable[[], Any]) -> list[Any]:
+        """Start a call, and return a list that gets its result."""
+        results: list[Any] = []
+        Thread(target=lambda: results.append(call()), daemon=True).start()
+        return results
 
     def within(self, seconds: float, condition: Callable[[], Any]) -> Any:
         """Return the first true result of `condition`, or its last result if the time runs out."""
@@ -139,6 +144,11 @@ class SimulatedBrokers(EmbeddedBrokers):
 
     def sleep(self, seconds):
         self.simulation.sleep(seconds)
+
+    def in_background(self, call):
+        results = []
+        self.simulation.spawn(lambda: results.append(call()))
+        return results
 
 
 @contextmanager

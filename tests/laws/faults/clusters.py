@@ -4,8 +4,6 @@ Each record is one letter, and brokers are reported by their names. A call that 
 of Kafka's error code. `network_clients.py` and `own_clients.py` implement the abstract methods.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import ExitStack

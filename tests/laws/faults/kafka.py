@@ -1,7 +1,5 @@
 """Three Apache Kafka brokers that can fail, and a separate controller that never does."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

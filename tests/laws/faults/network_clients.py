@@ -4,8 +4,6 @@ Producers and consumers are confluent-kafka's. Other requests go over a connecti
 must choose the broker that answers, and needs fields that confluent-kafka hides.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """streamlog's own producers, consumers and administration, on a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from streamlog import TopicPartition
@@ -24,6 +22,8 @@ ERROR_NAMES = {
     85: "NO_REASSIGNMENT_IN_PROGRESS",
     90: "PRODUCER_FENCED",
 }
+
+LIBRDKAFKA_OPTIONS = ("coordinator_query_interval_ms", "topic_metadata_refresh_interval_ms")
 
 
 def outcome(call: Callable[[], object]) -> str:
@@ -96,6 +96,7 @@ class OwnCluster(Cluster):
         return OwnWriter(self.brokers, topic, producer)
 
     def reader(self, topic, options, *, subscribes):
+        options = {name: value for name, value in options.items() if name not in LIBRDKAFKA_OPTIONS}
         reader = OwnReader(self.brokers, topic, self._cluster.consumer(**options), subscribes)
         self.clients.callback(reader.close)
         return reader

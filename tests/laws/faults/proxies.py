@@ -4,8 +4,6 @@ Every node is advertised as `node-N`. Each JVM has its own hosts file, in which 
 loopback address that only this JVM uses. A proxy therefore knows the source of a connection from its own address.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from contextlib import suppress

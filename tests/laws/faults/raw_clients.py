@@ -3,8 +3,6 @@
 A client library would retry and look for another coordinator, which hides the broker's answer.
 """
 
-from __future__ import annotations
-
 from select import select
 
 from tests.wire.wire_client import WireClient, batch, produce_fields

@@ -6,8 +6,6 @@
 Each scenario runs twice, and is recorded only if both runs give the same answers.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

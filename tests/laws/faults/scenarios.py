@@ -3,8 +3,6 @@
 A scenario is a generator. It injects faults into a cluster, and yields what its clients see as (label, value).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A program is a generator function of a cluster and a round number, which yields 
 empty directory. Round 1 continues in the directory that round 0 has left.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, date, datetime, time, timedelta

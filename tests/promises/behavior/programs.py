@@ -1,7 +1,5 @@
 """The programs that each release starts, and that every later one continues."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.promises.archives import open_after

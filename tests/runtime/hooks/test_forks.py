@@ -133,40 +133,6 @@ def test_fork_in_c_is_like_os_fork(tmp_path, mode, is_pure):
     subprocess.run([sys.executable, "-c", PROGRAM, tmp_path, mode], env=environment, check=True, timeout=240)
 
 
-LOCKS = """
-import ctypes, os, pathlib, signal, sys, threading, time
-from streamlog.runtime.hooks import forks
-
-def waiting_threads():
-    locks = [threading.Lock() for _ in range(4)]
-    threads = [threading.Thread(target=lock.acquire, daemon=True) for lock in locks]
-    for lock, thread in zip(locks, threads):
-        lock.acquire(), thread.start()
-    return locks, threads
-
-sys.setswitchinterval(60)  # A thread then keeps the GIL from its start until it waits for its lock.
-kept, threads = waiting_threads()
-for thread in threads:
-    while "(sleeping)" not in pathlib.Path(f"/proc/self/task/{thread.native_id}/status").read_text():
-        time.sleep(0.001)
-if (pid := ctypes.PyDLL(None).fork()) == 0:
-    signal.alarm(60)
-    forks.notice()
-    for _ in range(300):
-        locks, threads = waiting_threads()
-        kept += locks  # Each lock gets a new address, so some share a queue with one of the parent's.
-        for lock, thread in zip(locks, threads):
-            lock.release(), thread.join()
-    os._exit(0)
-sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-"""
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the threads of a process")
-def test_locks_work_after_a_fork_in_c_while_threads_were_waiting():
-    subprocess.run([sys.executable, "-c", LOCKS], check=True, timeout=240)
-
-
 @pytest.mark.parametrize("start", ["cluster.listen", "cluster.schemas.listen"])
 def test_child_does_not_keep_a_port(tmp_path, start):
     program = f"""

@@ -1,7 +1,5 @@
 """The garbage collector's threshold is raised only during a large batch."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

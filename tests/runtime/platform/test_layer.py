@@ -1,7 +1,5 @@
 """The platform layer is the only code that makes calls which some supported system lacks."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

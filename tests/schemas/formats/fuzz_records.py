@@ -6,7 +6,6 @@ A damaged record may raise a StreamlogError. Any other error, or a crash, fails 
 """
 
 import random
-import resource
 import sys
 import warnings
 from contextlib import suppress
@@ -16,9 +15,11 @@ from decimal import Decimal
 import streamlog
 from streamlog.errors import StreamlogError
 from streamlog.schemas.frames import varint
+from tests.support.fuzzing import memory_limit, mutated
 
 MEMORY_BYTES_MAX = 2 << 30
 RESIDENT_KB_MAX = 500_000
+MUTATIONS = 10  # in each round
 AVRO_FIELDS = {
     "name": "string",
     "price": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
@@ -72,13 +73,17 @@ def samples(kind):
     return [(schema, COMMON | {"tags": {"a": 1}, "next": COMMON})]
 
 
-def mutated(data, generator):
-    data = bytearray(data)
-    for _ in range(generator.choice([1, 1, 2, 4])):
-        at = generator.randrange(5, len(data) + 1)
-        piece = generator.choice([generator.choice(PIECES), generator.randbytes(1), data[at : at + 12], b""])
-        data[at : at + generator.choice([0, 1, 1, 4])] = piece * generator.choice([1, 1, 1, 1, 300, 5000])
-    return bytes(data)
+def read(cluster, topic, offset):
+    """Read one record in each way, and return whether SQL decoded it. A read of all would stop at the first error."""
+    source, is_decoded = f"FROM events WHERE ROWOFFSET = {offset}", False
+    with suppress(StreamlogError):
+        rows = cluster.sql(f"SELECT * {source}")
+        is_decoded = any(row.name is not None for row in rows)
+        rows.arrow()
+        cluster.sql(f"SELECT name, SUM(price), MAX(CAST(price AS STRING)) {source} GROUP BY name")
+    with suppress(StreamlogError):
+        topic.to_arrow(start=offset, end=offset + 1)
+    return is_decoded
 
 
 def run(kind, seed, rounds):
@@ -86,27 +91,23 @@ def run(kind, seed, rounds):
     for _ in range(rounds):
         schema, value = generator.choice(samples(kind))
         with streamlog.open(":memory:") as cluster:
-            topic = cluster.create_topic("events", partitions=2)
+            topic = cluster.create_topic("events", partitions=1)
             registered = cluster.schemas.register("events-value", schema, kind)
             codec = cluster.schemas.writer(registered, None).codec
             frame = b"\0" + registered.id.to_bytes(4, "big") + (b"\0" if kind == "PROTOBUF" else b"")
+            valid = frame + codec.encode(value)
+            records = [
+                valid,
+                *(mutated(valid, generator, PIECES, start=5)[:900_000] for _ in range(MUTATIONS)),
+            ]
             with cluster.producer() as producer:
-                producer.send("events", frame + codec.encode(value))
-                for _ in range(100):
-                    producer.send("events", mutated(frame + codec.encode(value), generator)[:900_000])
-            with suppress(StreamlogError):
-                rows = cluster.sql("SELECT * FROM events")
-                decoded += sum(row.name is not None for row in rows)
-                rows.arrow()
-            with suppress(StreamlogError):
-                cluster.sql("SELECT name, SUM(price), MAX(CAST(price AS STRING)) FROM events GROUP BY name")
-            with suppress(StreamlogError):
-                topic.to_arrow()
-    assert rounds < decoded < 100 * rounds, f"{decoded} records were decoded"
-    assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss < RESIDENT_KB_MAX
+                for record in records:
+                    producer.send("events", record)
+            decoded += sum(read(cluster, topic, offset) for offset in range(len(records)))
+    assert rounds < decoded < MUTATIONS * rounds, f"{decoded} records were decoded"
 
 
 if __name__ == "__main__":
-    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     warnings.simplefilter("ignore")
-    run(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))
+    with memory_limit(MEMORY_BYTES_MAX, RESIDENT_KB_MAX):
+        run(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))

@@ -1,7 +1,5 @@
 """String constants are converted to the type of the operand next to them."""
 
-from __future__ import annotations
-
 from datetime import date, time
 
 import pytest

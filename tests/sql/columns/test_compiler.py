@@ -1,7 +1,5 @@
 """SQL's rules for NULL, numbers, strings, casts and comparisons."""
 
-from __future__ import annotations
-
 from datetime import date, datetime
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """In ksqlDB's dialect, a result reports how many values a cast or a decoder turned into NULL, and where."""
 
-from __future__ import annotations
-
 import json
 from struct import pack
 
@@ -19,7 +17,9 @@ def cluster():
 def declare(cluster, name, declaration="", option=""):
     columns, _, options = declaration.removesuffix(")" if "WITH" in declaration else "").partition(" WITH (")
     format = "" if "format" in options else "value_format='JSON'"
-    cluster.sql(f"CREATE STREAM {name} {columns} WITH ({', '.join(filter(None, (format, options, option)))})")
+    topic = "" if "kafka_topic" in option else f"kafka_topic='{name}'"
+    given = filter(None, (topic, format, options, option))
+    cluster.sql(f"CREATE STREAM {name} {columns} WITH ({', '.join(given)})")
 
 
 def reports(cluster, query):
@@ -100,5 +100,6 @@ def test_persistent_queries_report_through_their_results(cluster):
 
 def test_warnings_are_logged_without_being_read(cluster, caplog):
     write(cluster, "t", '{"n":1}', '{"n":2}', "{broken")
-    cluster.sql("SELECT SUM(n) FROM t")
-    assert "'SELECT SUM(n) FROM t': 1 value became NULL" in caplog.text
+    cluster.sql("CREATE STREAM s (n INT) WITH (kafka_topic='t', value_format='JSON')")
+    cluster.sql("SELECT SUM(n) FROM s")
+    assert "'SELECT SUM(n) FROM s': 1 value became NULL" in caplog.text

@@ -1,9 +1,7 @@
 """Queries apply the column types in the headers of records that were read from CSV."""
 
-from __future__ import annotations
-
 import json
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -90,7 +88,7 @@ def test_files_with_different_types_are_widened(cluster):
     write_csv(cluster, {"n": "double", "at": "timestamptz"}, {"n": "1.5", "at": "2026-01-01T01:30:00+01:00"})
     assert rows(cluster, "SELECT n / 2, at FROM t ORDER BY at") == [
         (0.5, datetime(2026, 1, 1)),
-        (0.75, datetime(2026, 1, 1, 0, 30)),
+        (0.75, datetime(2026, 1, 1, 0, 30, tzinfo=UTC)),
     ]
 
 

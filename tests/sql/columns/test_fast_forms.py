@@ -1,7 +1,5 @@
 """The fast form of a call gives the same results and warnings as the function itself."""
 
-from __future__ import annotations
-
 import random
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal

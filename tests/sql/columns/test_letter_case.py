@@ -1,7 +1,5 @@
 """Columns whose names differ only in case stay distinct."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

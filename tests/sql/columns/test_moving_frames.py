@@ -1,7 +1,5 @@
 """Aggregates over moving frames equal those of each frame on its own, and need little work for each row."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Fields and declared columns take precedence over pseudo-columns, except in older stored queries."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sql.typed_records import both_ways, memory_cluster, rows, store_old_entry, stored, write

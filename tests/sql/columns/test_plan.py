@@ -1,7 +1,5 @@
 """Pull queries over undeclared topics, compared with DuckDB over the same rows."""
 
-from __future__ import annotations
-
 import json
 import random
 
@@ -119,11 +117,18 @@ def topic(cluster, name, values):
             producer.send(name, value)
 
 
-def test_malformed_record_is_a_row_of_nulls(cluster):
-    topic(cluster, "broken", [b'{"a": 1}', b'{"a": ', b'"b": 3}', b"[1]", None, b'{"a": "x"}', b"\xff"])
-    assert [row.a for row in cluster.sql("SELECT a FROM broken")] == [1, None, None, None, None, "x", None]
-    assert cluster.sql("SELECT SUM(TRY_CAST(a AS INT)), COUNT(*), COUNT(a) FROM broken")[0] == (1, 7, 2)
-    assert cluster.sql("SELECT a FROM broken WHERE a <> 0 ORDER BY a")[0] == (1,)
+@pytest.mark.parametrize("malformed", [b'{"a": ', b'"b": 3}', b"[1]", b"\xff"])
+def test_malformed_record_is_rejected(cluster, malformed):
+    topic(cluster, name := f"broken{malformed.hex()}", [b'{"a": 1}', malformed, b'{"a": 2}'])
+    with pytest.raises(SqlError, match=f"at offset 1 of {name}, partition 0 cannot be decoded"):
+        cluster.sql(f"SELECT a FROM {name}")
+
+
+def test_missing_value_is_a_row_of_nulls(cluster):
+    topic(cluster, "mixed", [b'{"a": 1}', None, b'{"a": "x"}'])
+    assert [row.a for row in cluster.sql("SELECT a FROM mixed")] == [1, None, "x"]
+    assert cluster.sql("SELECT SUM(TRY_CAST(a AS INT)), COUNT(*), COUNT(a) FROM mixed")[0] == (1, 3, 2)
+    assert cluster.sql("SELECT a FROM mixed WHERE a <> 0 ORDER BY a")[0] == (1,)
 
 
 def test_field_beyond_the_sample_is_found(cluster):

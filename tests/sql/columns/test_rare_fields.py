@@ -1,7 +1,5 @@
 """Fields that the sample misses are found, and invalid queries fail without reading the whole topic."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Conditions on time, offset and partition are pushed down to the log without changing the result."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from datetime import datetime

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from streamlog.sql.columns.sort import GroupKeys, keys_of, ordered
 from streamlog.sql.syntax import Literal, Order
 

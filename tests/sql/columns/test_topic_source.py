@@ -1,7 +1,5 @@
 """Queries read topics whose fields have different types in different records."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

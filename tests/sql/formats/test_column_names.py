@@ -47,7 +47,7 @@ def test_closest_spelling_wins(cluster):
 
 def test_ksqldb_dialect_ignores_only_the_case(cluster):
     write(cluster, "t", '{"Ship To": "a", "CITY": "b"}')
-    cluster.sql("CREATE STREAM t (ship_to STRING, city STRING) WITH (value_format='JSON')")
+    cluster.sql("CREATE STREAM t (ship_to STRING, city STRING) WITH (kafka_topic='t', value_format='JSON')")
     assert rows(cluster, "SELECT * FROM t") == [(None, "b")]
 
 

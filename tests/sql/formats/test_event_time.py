@@ -1,7 +1,5 @@
 """WITH (timestamp='column') gives the same results in pull, push and persistent queries."""
 
-from __future__ import annotations
-
 import json
 
 import pytest
@@ -47,7 +45,9 @@ def hourly(cluster, group="g"):
 def test_windows_use_the_column_and_ksqldb_skips_invalid_times(cluster, columns, options, early, late):
     times = [early, None, early, "soon", -5, late]
     write(cluster, "t", *[json.dumps({"g": 1, "at": one}) for one in times], None)
-    cluster.sql(f"CREATE STREAM t {columns} WITH (value_format='JSON', timestamp='at'{options})")
+    cluster.sql(
+        f"CREATE STREAM t {columns} WITH (kafka_topic='t', value_format='JSON', timestamp='at'{options})"
+    )
     assert hourly(cluster) == [(0, 2), (2 * HOUR, 1)]
     assert both_ways(cluster, f"SELECT rowtime AS ms FROM t WHERE rowtime >= {HOUR}") == [(2 * HOUR,)]
     assert rows(cluster, f"SELECT rowtime FROM t WHERE rowtime > {HOUR} EMIT CHANGES LIMIT 1") == [
@@ -120,7 +120,9 @@ def test_joins_use_event_time(cluster):
 
 
 def test_tombstones_still_delete_rows(cluster):
-    cluster.sql("CREATE TABLE t (k STRING PRIMARY KEY, at BIGINT) WITH (timestamp='at', value_format='JSON')")
+    cluster.sql(
+        "CREATE TABLE t (k STRING PRIMARY KEY, at BIGINT) WITH (kafka_topic='t', timestamp='at', value_format='JSON')"
+    )
     write(cluster, "t", ("a", '{"at":1}'), ("b", '{"at":2}'), ("a", None), ("b", '{"at":null}'))
     assert both_ways(cluster, "SELECT k, at FROM t", "TABLE") == [("b", 2)]
 

@@ -1,7 +1,5 @@
 """The time, level and message of log lines whose format is not known by name."""
 
-from __future__ import annotations
-
 import random
 from datetime import datetime
 

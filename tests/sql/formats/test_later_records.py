@@ -1,7 +1,5 @@
 """Records that contradict the inferred columns give the right result or an error."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The named log formats, and lines that match none."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """The results of aggregates keep their range and scale in later steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sql.sample_sources import cluster as cluster

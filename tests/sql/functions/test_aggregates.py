@@ -1,7 +1,5 @@
 """Aggregates give the same results in pull and persistent queries."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Java date patterns and time zones."""
 
-from __future__ import annotations
-
 from datetime import date, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """DECIMAL is exact from parsing to output, and DOUBLE keeps NaN and infinity."""
 
-from __future__ import annotations
-
 import json
 import math
 from decimal import Decimal

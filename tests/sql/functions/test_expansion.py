@@ -1,7 +1,5 @@
 """EXPLODE inside expressions and `struct->*`, in pull and persistent queries."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

@@ -1,7 +1,5 @@
 """Queries that were stored with the first version of the rules keep their keys and column types."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sql.typed_records import memory_cluster, rows, store_old_entry, stored, write
@@ -55,7 +53,7 @@ def test_new_queries_spell_quotients_and_rounded_fields_as_before(cluster):
     ("value", "places", "expected"),
     [
         (1.15 * 0.1, ", 2", 0.12),
-        (-0.11500000000000002, ", 2", -0.11),  # a half rounds up
+        (-0.11500000000000002, ", 2", -0.12),  # a half rounds away from zero
         (1.005 * 100, "", 101),
         (0.114999999999, ", 2", 0.11),
         (1234567890123.446, ", 1", 1234567890123.4),

@@ -1,7 +1,5 @@
 """The stored form of a value does not depend on the other values of its column."""
 
-from __future__ import annotations
-
 from datetime import date, datetime, time
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """LIKE agrees with a naive matcher, and does not backtrack."""
 
-from __future__ import annotations
-
 import random
 import re
 

@@ -1,7 +1,5 @@
 """Statements that would exhaust memory or time raise an error that names the limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

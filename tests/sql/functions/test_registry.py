@@ -1,7 +1,5 @@
 """Check the calls and results listed in `functions.txt`. The stream `t` holds five rows."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

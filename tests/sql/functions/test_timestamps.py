@@ -1,7 +1,5 @@
 """Parsing and arithmetic of timestamps and intervals."""
 
-from __future__ import annotations
-
 from datetime import date, datetime, timedelta
 
 import pytest

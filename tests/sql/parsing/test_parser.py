@@ -1,7 +1,5 @@
 """Parsing statements, and the positions and messages of syntax errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

@@ -1,7 +1,5 @@
 """Forms of other dialects are rejected with the way to write them."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

@@ -1,7 +1,5 @@
 """Helpers for the tests of persistent queries."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Functions that read the clock in persistent queries."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SqlError

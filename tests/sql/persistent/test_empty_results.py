@@ -1,7 +1,5 @@
 """Queries that would lose rows get all of them, or a named warning."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """A lookup in an aggregate finds the row of each record's time, or its statement fails."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

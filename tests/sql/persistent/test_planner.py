@@ -1,7 +1,5 @@
 """Queries over undeclared topics keep the schema that was inferred when they were created."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -32,14 +32,14 @@ def set_version(cluster, name, version):
 
 
 def test_new_definitions_store_the_version_of_the_latest_release(cluster):
-    assert [stored_entry(cluster, name)["semantics"] for name in ("sales", "totals")] == [11, 11]
+    assert [stored_entry(cluster, name)["semantics"] for name in ("sales", "totals")] == [12, 12]
 
 
 @pytest.mark.parametrize("version", [3, 7, 99])
 def test_query_with_other_rules_is_rejected_and_can_be_recreated(cluster, version):
     cluster.sql("SELECT * FROM totals; PAUSE totals")
     set_version(cluster, "totals", version)
-    message = f"totals was created with version {version} of the SQL rules.* only versions 1, 2, 8, 9, 10, 11;.* DROP it"
+    message = f"totals was created with version {version} of the SQL rules.* only versions 1, 2, 8, .*, 12;.* DROP it"
     for statement in (
         "SELECT * FROM totals",
         "EXPLAIN totals",

@@ -1,7 +1,5 @@
 """The rules of a persistent query are chosen at CREATE, stored, shown by EXPLAIN and reported when they lose records."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from math import inf
 
@@ -17,8 +15,10 @@ from tests.sql.persistent.helpers import KSQLDB, STANDARD, bag, send
 
 PER_TEAM = "SELECT team, SUM(hours) AS hours FROM tasks GROUP BY team"
 SOURCES = """
-    CREATE TABLE tasks (id STRING PRIMARY KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2, value_format='JSON');
-    CREATE STREAM events (id STRING KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2, value_format='JSON');
+    CREATE TABLE tasks (id STRING PRIMARY KEY, team STRING, hours INT, x DOUBLE)
+        WITH (kafka_topic='tasks', partitions=2, value_format='JSON');
+    CREATE STREAM events (id STRING KEY, team STRING, hours INT, x DOUBLE)
+        WITH (kafka_topic='events', partitions=2, value_format='JSON');
 """
 
 

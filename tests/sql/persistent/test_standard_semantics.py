@@ -1,7 +1,5 @@
 """Outside ksqlDB's dialect, a view equals its SELECT, and has the keys and the layout that it has in that dialect."""
 
-from __future__ import annotations
-
 import json
 import random
 import time
@@ -9,15 +7,18 @@ from collections import Counter
 from dataclasses import dataclass
 
 import pytest
+from msgspec.structs import replace
 
 import streamlog
 from streamlog.errors import SqlError
+from streamlog.sql.session import context_of
 from tests.sql.persistent.helpers import KSQLDB, STANDARD, bag, send
 from tests.streams.scenes import warned
 
 ORDERS = "CREATE STREAM orders (key STRING KEY, who STRING, cents INT) WITH (partitions=3{})"
 USERS = "CREATE TABLE {} (key STRING PRIMARY KEY, city STRING, age INT) WITH (partitions=2{})"
-FORMAT = ", value_format='JSON'"
+FORMAT = ", kafka_topic='orders', value_format='JSON'"
+USERS_FORMAT = FORMAT.replace("orders", "users")
 JOINED = "FROM orders o {} JOIN users u ON o.who = u.key"
 PER_CITY = f"SELECT u.city, COUNT(*) AS n, SUM(o.cents) AS cents {JOINED} GROUP BY u.city"
 DAILY = "FROM orders WINDOW TUMBLING (SIZE 1 DAY)"
@@ -274,8 +275,10 @@ def test_push_query_on_an_undeclared_topic_has_a_null_group(cluster, column):
         ("", "", "", "standard"),
         (", kafka_topic='o'", "WITH (value_format='JSON')", "", "standard"),
         (FORMAT, "", "", "ksqldb"),
-        (", key_format='KAFKA'", "", "", "ksqldb"),
-        (", format='JSON'", "", "", "ksqldb"),
+        (", kafka_topic='o', key_format='KAFKA'", "", "", "ksqldb"),
+        (", kafka_topic='o', format='JSON'", "", "", "ksqldb"),
+        (", value_format='JSON'", "", "", "standard"),
+        (", format='JSON'", "", "", "standard"),
         ("", KSQLDB, "", "ksqldb"),
         ("", "", KSQLDB, "ksqldb"),
         (FORMAT, STANDARD, "", "standard"),
@@ -291,10 +294,26 @@ def test_sources_or_the_property_choose_the_dialect(cluster, declared, of_view, 
     assert ("ksqldb-dialect" in warned()) == (semantics == "ksqldb")
 
 
+def test_format_alone_is_standard_over_a_topic_in_another_case(cluster):
+    cluster.create_topic("Orders", partitions=3)
+    cluster.sql(ORDERS.format(", value_format='JSON'"))
+    assert "with standard semantics" in cluster.sql(f"CREATE TABLE v AS {VIEWS['by a field']}").message
+
+
+def test_declaration_of_an_earlier_release_keeps_its_dialect(cluster):
+    create = ORDERS.format(", value_format='JSON'")
+    cluster.sql(create)
+    catalogue = context_of(cluster).catalogue
+    catalogue.put("orders", replace(catalogue.find("orders"), is_ksqldb=None))
+    for name in ("first", "second", "third"):
+        assert "with ksqldb semantics" in cluster.sql(f"CREATE TABLE {name} AS {VIEWS['by a field']}").message
+        cluster.sql(create.replace("CREATE", "CREATE OR REPLACE"))
+
+
 @pytest.mark.parametrize(
     ("declared", "options", "query"),
     [
-        (FORMAT, "", PER_CITY.format("")),
+        (USERS_FORMAT, "", PER_CITY.format("")),
         ("", KSQLDB, PER_CITY.format("")),
         ("", "", PER_CITY.format("").replace("users", "users FOR SYSTEM_TIME AS OF o.rowtime AS")),
         ("", "", PER_CITY.format("").replace("GROUP", "WINDOW TUMBLING (SIZE 1 DAY) GROUP")),
@@ -310,7 +329,9 @@ def test_lookup_is_named_in_the_reply_and_ignores_changes(cluster, declared, opt
 
 @pytest.mark.parametrize("title", ["by a field", "by the key", "windows", "of a table", "left join"])
 def test_property_rebuilds_a_table_of_the_dialect_with_the_same_layout(cluster, title):
-    cluster.sql(f"{ORDERS.format(FORMAT)}; {USERS.format('users', FORMAT)}; CREATE TABLE v AS {VIEWS[title]}")
+    cluster.sql(
+        f"{ORDERS.format(FORMAT)}; {USERS.format('users', USERS_FORMAT)}; CREATE TABLE v AS {VIEWS[title]}"
+    )
     for seed in range(3):
         write(cluster, "users", seed)
         cluster.sql("SELECT * FROM v")

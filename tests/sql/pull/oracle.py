@@ -1,7 +1,5 @@
 """Seeded random tables that exist both as streams with two partitions and in DuckDB."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from datetime import date, datetime, timedelta
 from decimal import Decimal

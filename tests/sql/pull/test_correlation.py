@@ -1,7 +1,5 @@
 """EXISTS and correlated subqueries agree with DuckDB, run once, and are rejected with advice in other forms."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

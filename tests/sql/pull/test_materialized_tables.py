@@ -1,7 +1,5 @@
 """Tables that are read from state stores return the same rows as their topics."""
 
-from __future__ import annotations
-
 from itertools import count
 from threading import Thread
 

@@ -1,7 +1,5 @@
 """Top-N queries, subqueries and joins hold a bounded number of rows, and give the same results as without that."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Joins on inequalities agree with DuckDB, and examine few more pairs than they return."""
 
-from __future__ import annotations
-
 import json
 import random
 
@@ -85,7 +83,7 @@ def test_index_loses_no_pair_of_mixed_types(condition, monkeypatch):
     with memory_cluster() as cluster:
         fill(cluster, **topics)
         for name in topics:  # In ksqlDB's dialect, values that cannot be compared are no error.
-            cluster.sql(f"CREATE STREAM {name} WITH (value_format='JSON')")
+            cluster.sql(f"CREATE STREAM {name} WITH (kafka_topic='{name}', value_format='JSON')")
         searched = sorted(rows(cluster, query))
         monkeypatch.setattr(range_index, "FEW_ROWS", 100)
         assert searched == sorted(rows(cluster, query))
@@ -116,8 +114,8 @@ def test_examined_pairs_are_proportional_to_the_result(join, holds_left, monkeyp
     monkeypatch.setattr(hash_join, "_expanded", counted)
     monkeypatch.setattr(hash_join, "SMALL_ROWS", 0)
     records = [
-        {"id": n, "k": n % 2, "at": n * 1000, "until": n * 1000 + (n % 3 + 1) * 900 if n else 10**9}
-        for n in range(2_500)
+        {"id": n, "k": n % 2, "at": at, "until": at + ((n % 3 + 1) * 900 if n else 10**9)}
+        for n, at in enumerate(range(10**12, 10**12 + 2_500_000, 1000))
     ]
     with memory_cluster() as cluster:
         fill(cluster, a=records[:400] if holds_left else records, b=records if holds_left else records[:400])

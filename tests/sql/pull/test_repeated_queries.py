@@ -12,7 +12,7 @@ import streamlog
 from streamlog import connectors
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import StreamlogError
-from streamlog.sql.columns import row_blocks
+from streamlog.sql.columns import row_blocks, table_copy
 from tests.support.backend_kinds import KINDS, cluster_of_kind
 from tests.support.open_transactions import OtherTransaction
 
@@ -43,6 +43,7 @@ class LaterTicket(Ticket):
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):
     monkeypatch.setattr(row_blocks, "BLOCK_ROWS", 8)
+    monkeypatch.setattr(table_copy, "FEW_FRACTION", 0.25)
 
 
 @pytest.fixture
@@ -216,7 +217,7 @@ def test_imported_table(cluster, tmp_path):
 
 def test_only_changed_rows_are_decoded(cluster, monkeypatch):
     fill(cluster, table := declare(cluster), 200)
-    text = "SELECT SUM(cents) FROM t WHERE owner = 'o1'"
+    text = "SELECT SUM(cents) FROM t WHERE owner LIKE '%1'"
     for _ in range(3):
         assert list(cluster.sql(text)) == [(40,)]
     counts, records = [], row_blocks.RowBlock.records

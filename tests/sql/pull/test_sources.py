@@ -1,7 +1,5 @@
 """Joins, windows and subqueries in pull queries."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Window table functions, windows in GROUP BY and RANGE frames in pull queries."""
 
-from __future__ import annotations
-
 import random
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The rules and error messages of CREATE OR REPLACE, INSERT and ASSERT."""
 
-from __future__ import annotations
-
 import json
 from threading import Barrier, Thread
 

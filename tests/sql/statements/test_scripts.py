@@ -1,7 +1,5 @@
 """Variables, type aliases, SET and ALTER."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """SHOW, DESCRIBE, EXPLAIN, PRINT and ASSERT in the forms that ksqlDB has."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """The conversion of changelog histories that the archives in tests/promises do not have."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

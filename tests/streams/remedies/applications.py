@@ -1,7 +1,5 @@
 """Scenarios that follow the warnings and errors of applications."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 
@@ -124,11 +122,10 @@ def late_records(shop):
 @follows("[results-held-back]", "pass max_ahead=", expires=True)
 def idle_partition_and_a_wrong_clock(shop):
     shop.sell()
-    send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.run(windowed("final")), shop.age()
+    build = windowed("final", grace="0s")
+    send(shop.cluster, "sales", [("a", {"n": 1}, future_ms())]), shop.run(build), shop.age()
     message = shop.warning("results-held-back")
-    app = shop.app(
-        windowed("final"), source={"max_ahead": quoted(message, "max_ahead='(.*?)'")}, on_error="skip"
-    )
+    app = shop.app(build, source={"max_ahead": quoted(message, "max_ahead='(.*?)'")}, on_error="skip")
     rebuild(shop, app, message.partition("Then")[2])
     shop.sell(), app.run(stop_at_end=True)
     assert latest(shop.cluster, "out") == hourly(shop.sales[:-8])

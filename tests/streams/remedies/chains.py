@@ -1,7 +1,5 @@
 """Scenarios that follow the warnings about a query that waits for another one."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

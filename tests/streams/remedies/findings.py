@@ -1,10 +1,8 @@
 """Provoke each kind of finding, and generate a scenario for each remedy that it offers."""
 
-from __future__ import annotations
-
 from streamlog import col, count, sum_
 from streamlog.streams.deployment.findings import Kind
-from streamlog.streams.deployment.manifest import write_recorded
+from streamlog.streams.deployment.manifest import MIRRORING, write_recorded
 from tests.streams.remedies.shop import follows, summing, totals
 from tests.streams.scenes import HOUR, START, latest
 
@@ -155,6 +153,13 @@ def offsets_moved_back(shop):
     ran(shop, summing)
     shop.cluster.consumer_group("shop", ["sales"]).reset_offsets("earliest")
     return summing, shop.sales + shop.remaining
+
+
+@provokes(Kind.MIRRORED, "reset")
+def mirrored_while_running(shop):
+    ran(shop, summing)
+    write_recorded(shop.cluster, "shop", {MIRRORING: "true"})
+    return summing, None
 
 
 @provokes(Kind.PARTITIONS, "reset")

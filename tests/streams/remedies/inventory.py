@@ -1,7 +1,5 @@
 """List the messages of streams and SQL that name a remedy: `python -m tests.streams.remedies.inventory`."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

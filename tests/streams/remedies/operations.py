@@ -1,8 +1,7 @@
 """Scenarios that follow the advice about brokers, retention and exports."""
 
-from __future__ import annotations
-
 import streamlog
+from streamlog.sql.execution import reading_only
 from streamlog.sql.exports import Export
 from tests.streams.remedies.queries import SALES, SUMS, start
 from tests.streams.remedies.shop import follows, quoted, summing, totals
@@ -43,7 +42,9 @@ def input_expired_unread(shop):
 @follows("[query-behind]", ways="run select")
 def export_of_a_stopped_query(shop, stopped, way):
     cluster = stopped(f"CREATE {SALES} WITH (partitions=2); CREATE TABLE totals {SUMS}")
-    send(cluster, "sales", shop.sales), Export(cluster, ["totals"]).check_queries()
+    send(cluster, "sales", shop.sales)
+    with reading_only(True):
+        Export(cluster, ["totals"]).start_stopped_queries()
     if way == "run":
         cluster.sql.run(stop_at_end=True)
     else:

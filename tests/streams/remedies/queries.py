@@ -1,7 +1,5 @@
 """Scenarios that follow the warnings and errors of SQL."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 from unittest.mock import patch
@@ -431,6 +429,20 @@ def lookups_in_a_computed_table(shop):
     check_stream(shop, [(key, {"n": totals(shop.sales)[key]}, time) for key, _, time in shop.sales])
 
 
+@follows("so the result would lack those records")
+def lookups_in_a_compacted_table(shop):
+    shop.sql(f"CREATE {SALES}; CREATE TABLE shops (id STRING PRIMARY KEY, size INT) WITH (partitions=2)")
+    for size, time in [(1, START - DAY), (2, START + DAY), (3, START + DAY)]:
+        send(shop.cluster, "shops", [(key, {"size": size}, time) for key in KEYS])
+    shop.cluster.clean()
+    lookup = "AS SELECT s.id AS id, n FROM sales s JOIN shops t ON s.id = t.id"
+    message = shop.error(shop.sql, f"CREATE STREAM copy {lookup}")
+    shop.sql(f"CREATE STREAM partial {quoted(message, 'WITH [(].*?[)]')} {lookup}")
+    latest_rows = f"shops {quoted(message, 'FOR SYSTEM_TIME AS OF PROCTIME[(][)]')} AS"
+    shop.sql(f"CREATE STREAM copy {lookup.replace('shops', latest_rows)}")
+    check_stream(shop, shop.sales)
+
+
 @follows("Its join keeps rows indefinitely", ways="range temporal retention")
 def join_without_a_limit(shop, way):
     send(shop.cluster, "shops", [(key, {"size": 1}, START) for key in KEYS])
@@ -462,7 +474,7 @@ def join_of_a_described_table_is_no_lookup(shop):
 @follows("if its spellings differ, DROP the query")
 def key_spelled_differently_in_the_dialect(shop):
     create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM items GROUP BY id"
-    options = "partitions=2, value_format='JSON'"
+    options = "kafka_topic='items', partitions=2, value_format='JSON'"
     start(shop, f"CREATE TABLE items (item INT PRIMARY KEY, id STRING) WITH ({options}); {create}")
     send(shop.cluster, "items", [("42", {"id": "a"}), ("042", {"id": "a"})])
     shop.messages += [warning.message for warning in shop.sql("SELECT * FROM totals").warnings]
@@ -496,7 +508,7 @@ def key_spelled_differently(shop):
 @follows("[query-behind]", "Run the statement RESUME")
 def export_of_a_paused_query(shop):
     start(shop), shop.sql("PAUSE totals"), shop.sell()
-    Export(shop.cluster, ["totals"]).check_queries()
+    Export(shop.cluster, ["totals"]).start_stopped_queries()
     shop.sql(quoted(shop.warning("query-behind"), r"RESUME \w+"))
     shop.check_table(totals(shop.sales))
 
@@ -510,7 +522,7 @@ def edit_entry(shop, name, **changes):
 @follows("[ksqldb-dialect]")
 def tombstone_ignored(shop):
     query = "CREATE OR REPLACE TABLE counts {} AS SELECT id, COUNT(*) AS n FROM sales GROUP BY id"
-    shop.sql(f"CREATE {SALES} WITH (value_format='JSON'); {query.format('')}")
+    shop.sql(f"CREATE {SALES} WITH (kafka_topic='sales', value_format='JSON'); {query.format('')}")
     with shop.cluster.producer() as producer:
         producer.send("sales", None, key=b"nobody")
     assert not list(shop.sql("SELECT * FROM counts WHERE id = 'nobody'"))

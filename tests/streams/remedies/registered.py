@@ -1,7 +1,5 @@
 """Scenarios that follow the advice about data with registered schemas."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """The input of the scenarios, its results in plain Python, and the registry of the advice that they follow."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from functools import partial

@@ -1,14 +1,14 @@
 """Scenarios that follow the warnings about keys and values."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
+from copy import copy
 from dataclasses import make_dataclass
 
+import streamlog
 from streamlog import col, max_
 from tests.streams.remedies.applications import start_over
-from tests.streams.remedies.shop import follows
+from tests.streams.remedies.shop import follows, quoted, summing, totals
 from tests.streams.scenes import latest, send
 
 
@@ -59,3 +59,25 @@ def table_without_keys(shop):
         shop, lambda app, _: app.stream("stock", value="json").rekey(col.id).to_table().to("out")
     )
     assert fixed == {"a": {"id": "a"}}
+
+
+@follows("which sets such records aside")
+def record_that_a_pull_query_cannot_decode(shop):
+    shop.sql("CREATE STREAM sales (n INT)")
+    shop.cluster.topic("sales").write(b"{")
+    message = shop.error(shop.sql, "SELECT SUM(n) FROM sales")
+    shop.sql(quoted(message, r"CREATE STREAM readable AS SELECT \* FROM [^,]+"))
+    assert shop.sql("SELECT SUM(n) FROM readable")[0][0] == sum(totals(shop.sales).values())
+
+
+@follows("stop it on the source and mirror again")
+def application_that_ran_during_a_mirror(shop):
+    shop.run(summing)
+    with streamlog.open(":memory:") as target:
+        streamlog.mirror(shop.cluster, target, on_progress=lambda _: (shop.sell(), shop.run(summing)))
+        moved = copy(shop)
+        moved.cluster = target
+        shop.error(moved.run, summing)
+        streamlog.mirror(shop.cluster, target)
+        moved.sell()
+        moved.check(moved.app(summing), totals(moved.sales))

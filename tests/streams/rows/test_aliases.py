@@ -1,7 +1,5 @@
 """Names and idioms from other libraries raise errors that suggest streamlog's equivalent."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """`Node.arguments` holds what a step's `detail` leaves out."""
 
-from __future__ import annotations
-
 import operator
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Async functions are awaited wherever a step takes a function, and leave no thread or loop behind."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

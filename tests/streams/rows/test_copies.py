@@ -1,7 +1,5 @@
 """Copies are equal to their originals and share nothing mutable with them, with and without the C extension."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import sys

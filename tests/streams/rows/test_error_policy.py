@@ -1,7 +1,5 @@
 """A record that fails either stops the application with its offset, or is skipped and dead-lettered."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 
@@ -130,10 +128,12 @@ def test_dead_letters_can_be_sent_again():
             letters = cluster.topic("dead")[0].read()
             assert [letter.value for letter in letters] == [b"ms=2"] * times
             about = dict(letters[-1].headers)
-            assert letters[-1].key == b"ann" and letters[-1].timestamp == 2 and about["trace"] == b"2"
+            assert letters[-1].key == b"ann" and about["trace"] == b"2"
+            assert int(about["__connect.errors.timestamp"]) == (2 if times == 1 else letters[0].timestamp)
             assert about["__streams.errors.topic"] == b"clicks"
             earlier = [name for name in about if name.startswith("__streamlog.earlier.__streams.errors.")]
-            assert len(earlier) == 10 * (times - 1) and len(letters[-1].headers) == 11 + len(earlier)
+            assert len(earlier) == 10 * (times - 1)
+            assert len(letters[-1].headers) == 11 + times + len(earlier)
             with cluster.producer() as producer:
                 letter = letters[-1]
                 producer.send(

@@ -1,7 +1,5 @@
 """Exact formats return what was stored, keep plain values in their ordinary bytes, and reject the rest."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections import defaultdict

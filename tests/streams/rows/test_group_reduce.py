@@ -1,7 +1,5 @@
 """The C and Python versions of the loops that reduce columns by group agree with a direct computation."""
 
-from __future__ import annotations
-
 import random
 import sys
 from decimal import Decimal

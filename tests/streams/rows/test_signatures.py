@@ -1,7 +1,5 @@
 """Functions with the wrong parameters are rejected when the topology is built."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Window assignment matches a record-at-a-time model, with and without the C extension."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

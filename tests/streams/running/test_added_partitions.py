@@ -32,7 +32,7 @@ def test_totals_and_final_windows_continue_without_their_input(cluster, before, 
             cluster.topic("fares").add_partitions(count)
         send(cluster, "fares", each(10, START + number * HOUR), count, partitioner=partitioner)
         app, fares = taxi(cluster)
-        fares.window(tumbling("1h")).aggregate("hours", sum_()).emit("final").to("hours")
+        fares.window(tumbling("1h", grace="0s")).aggregate("hours", sum_()).emit("final").to("hours")
         fares.window(session("1m")).aggregate("shifts", sum_()).emit("final").to("shifts")
         topics = set(cluster.topics)
         assert app.plan().can_run and set(cluster.topics) == topics

@@ -1,7 +1,5 @@
 """Tests for applications that run in the background."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

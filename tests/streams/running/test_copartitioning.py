@@ -1,7 +1,5 @@
 """Joins find every match whichever partitioners wrote their inputs, or else warn."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Streams, col

@@ -1,7 +1,5 @@
 """Tests for the diagram of a topology."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 from streamlog.streams import Streams

@@ -1,7 +1,5 @@
 """Tests for how a run ends: at the end of its input, when it is fenced, and on a fatal error."""
 
-from __future__ import annotations
-
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Tests for the metrics of streams applications, using known input."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the report of a streams application, using known input and a manual clock."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """The baseline for the crash tests: the results of an uninterrupted run."""
 
-from __future__ import annotations
-
 import streamlog
 from tests.streams.three_programs import expected, fill, found, make_topics, program
 

@@ -1,7 +1,5 @@
 """A record that its topic rejects stops the application, because every retry would fail too."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Tests for reading the store partitions that another instance of the application owns."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import ExitStack, contextmanager
@@ -160,7 +158,7 @@ def test_replicas_notice_a_reset_and_a_changed_store(cluster):
             reader.store("n").get("k1")
 
 
-def test_replica_is_rebuilt_if_tombstones_may_have_been_compacted(monkeypatch):
+def test_replica_is_rebuilt_only_if_it_has_missed_a_tombstone(monkeypatch):
     clock, created, new_replica = ManualClock(1_000_000), [], Replicas._new_replica
     monkeypatch.setattr(
         Replicas, "_new_replica", lambda self, tp: created.append(tp) or new_replica(self, tp)
@@ -170,10 +168,17 @@ def test_replica_is_rebuilt_if_tombstones_may_have_been_compacted(monkeypatch):
         cluster.consumer_group("app", ["rows"]).reset_offsets("earliest")  # as if it had run
         app = Streams(cluster, "app")
         app.global_table("rows", key="str", value="json")
-        for value, (elapsed_ms, builds) in enumerate([(0, 1), (400, 1), (400, 1), (600, 2)]):
-            clock.advance(elapsed_ms)
-            send(cluster, ["k1"], value, "rows")
-            assert app.store("rows") == {"k1": value} and len(created) == builds
+        for value in range(3):
+            clock.advance(2_000)
+            send(cluster, ["k1", "k2"], value, "rows")
+            cluster.clean()
+            assert app.store("rows") == {"k1": value, "k2": value} and len(created) == 1
+        cluster.topic("rows").write(None, key=b"k2")
+        send(cluster, ["k1"], 3, "rows")
+        for _ in range(2):
+            cluster.clean()
+            clock.advance(2_000)
+        assert app.store("rows") == {"k1": 3} and len(created) == 2
 
 
 @contextmanager

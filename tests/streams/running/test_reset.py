@@ -1,7 +1,5 @@
 """After a reset, a changed program has the state that it would have had if it had run from the start."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -64,3 +64,13 @@ def test_reader_that_would_keep_expired_rows_on_kafka_is_rejected(tmp_path, monk
                 run(cluster, sessions, tmp_path)
             monkeypatch.setenv(*quoted(str(raised.value), r"STREAMLOG_\w+=\w+").split("="))
         run(cluster, sessions, tmp_path)
+
+
+def test_view_of_an_expiring_sql_table_on_kafka_is_rejected(tmp_path):
+    with cluster_of_kind("kafka", tmp_path / "data") as cluster:
+        cluster.sql("""
+            CREATE TABLE sessions (id STRING PRIMARY KEY, plan STRING)
+            WITH (partitions=2, retention_ms=3600000, cleanup_policy='compact,delete')
+        """)
+        with pytest.raises(StreamlogError, match="would keep the rows of table 'sessions'"):
+            KEEPING["sum"](cluster, None, tmp_path)

@@ -1,7 +1,5 @@
 """An application's topics are replicated like its inputs and do not inherit unsuitable broker defaults."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Tests for `StoreView` within one process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """Groups, aggregates and windows give the results of Kafka Streams, for every batch size."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -111,9 +109,9 @@ def test_final_results_are_emitted_after_a_gap_longer_than_the_retention(way, wi
 @pytest.mark.parametrize("way", WAYS)
 def test_sliding_window_accepts_records_only_until_it_closes(way):
     def build(app):
-        app.stream("in", value="json").group_by_key().window(sliding("10s")).count("n").emit("final").to(
-            "out"
-        )
+        app.stream("in", value="json").group_by_key().window(sliding("10s", grace="0s")).count("n").emit(
+            "final"
+        ).to("out")
         return ("out",)
 
     script = at(100, 105, 105, 107, 99, 200)  # the one at 99 is late for the window up to 105

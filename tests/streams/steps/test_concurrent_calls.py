@@ -1,7 +1,5 @@
 """With `concurrency=`, calls overlap, while each key's calls, the output and the errors keep their order."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

@@ -1,7 +1,5 @@
 """Each output record has the headers of the input record that it came from."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog import Streams, col

@@ -1,7 +1,5 @@
 """Session and sliding windows give the batch answer, at a cost that does not depend on a key's history."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import sub
 from random import Random

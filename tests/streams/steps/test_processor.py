@@ -1,7 +1,5 @@
 """`process`, timers and `batches`: declaration order, headers, async functions and failures."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Steps see the same values before and after repartitioning."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

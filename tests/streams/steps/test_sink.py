@@ -1,7 +1,5 @@
 """A sink that computes its topics creates the missing ones."""
 
-from __future__ import annotations
-
 from streamlog import Streams, col
 from streamlog.testing import TopologyDriver
 

@@ -1,7 +1,5 @@
 """The `state` of `process` functions and timers: atomic calls, types, and cost."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

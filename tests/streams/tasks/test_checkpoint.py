@@ -1,7 +1,5 @@
 """Checkpoints shorten a restart, apply only to their own log, and are optional."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Disk stores give the same results as memory stores, even with a tiny cache."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Disk stores are reused after a clean stop, and never give results that differ from their logs."""
 
-from __future__ import annotations
-
 import random
 import shutil
 
@@ -120,11 +118,19 @@ def test_changes_of_another_worker_are_included(cluster, tmp_path, store):
     assert add(cluster, 4) == 7
 
 
-def test_file_is_not_reused_if_it_may_have_missed_tombstones(cluster, tmp_path, reused, monkeypatch):
+@pytest.mark.parametrize("has_missed", [False, True])
+def test_old_file_is_reused_unless_it_has_missed_a_tombstone(
+    cluster, tmp_path, reused, monkeypatch, has_missed
+):
     add(cluster, 1)
+    changelog = cluster.topic("app-n-changelog")
+    for number in range(2 * has_missed):
+        changelog.write(None, key=b"deleted", partition=number)
     add(cluster, 2, store="memory", state_dir=tmp_path / "other")
+    cluster.clean()
     let_a_week_pass(cluster, monkeypatch)
-    assert add(cluster, 4) == 7 and not reused
+    cluster.clean()
+    assert add(cluster, 4) == 7 and bool(reused) != has_missed
 
 
 def test_restored_backup_that_has_reached_the_same_offsets(cluster, tmp_path):

@@ -1,7 +1,5 @@
 """The store of a stream-stream join is restored exactly, and removes its expired records."""
 
-from __future__ import annotations
-
 from itertools import repeat
 
 from streamlog.client.serde import Serde

@@ -1,7 +1,5 @@
 """Changelog values are split into fragments, which survive compaction and interrupted writes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The output of many chunks and tasks is sent in few calls, in order."""
 
-from __future__ import annotations
-
 from streamlog.streams.rows.records import OutputRecords
 from streamlog.streams.tasks.output_buffer import SEND_RECORDS, combined
 

@@ -1,7 +1,5 @@
 """A function that changes a value in place affects no other branch, store or result."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import dataclass
 

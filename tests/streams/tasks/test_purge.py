@@ -1,7 +1,5 @@
 """Internal topics keep the records that an application needs, however old, and do not grow without bound."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """A changed program does not resume from incompatible state, and the error states the remedy."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

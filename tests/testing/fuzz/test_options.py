@@ -1,7 +1,5 @@
 """Simulation options are derived from the seed and restored after the run."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.broker.partitions import deletion

@@ -1,7 +1,5 @@
 """Tests for the exactly-once workers of the simulation workload."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

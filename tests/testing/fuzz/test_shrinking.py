@@ -1,7 +1,5 @@
 """Tests for shrinking a failing simulation to the parts that cause the failure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

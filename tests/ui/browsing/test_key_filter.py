@@ -1,7 +1,5 @@
 """A filter on a key stays in effect with a condition or text, and in "Open in SQL"."""
 
-from __future__ import annotations
-
 import html
 import re
 from dataclasses import dataclass
@@ -52,3 +50,17 @@ def test_key_filter_is_combined_with_other_filters(cluster, client, name, is_tab
     [statement] = parse_qs(urlsplit(link).query)["q"]
     rows = sorted((row.total, row.is_wanted) for row in cluster.sql(statement))
     assert rows == [(1, True), (2, True)][is_table:]
+
+
+@pytest.mark.parametrize("is_table", [False, True])
+def test_open_in_sql_keeps_partitions_and_period_and_reports_a_dropped_text(cluster, client, is_table):
+    topic = cluster.declare_topic("orders", key=str, value="json", partitions=2, table=is_table)
+    for number in range(8):
+        topic.write({"total": number}, key=str(number))
+    client.sample()
+    page = client.page("/topics/orders/messages?partition=1&since=1000000000000&q=total", "to-sql")
+    link = html.unescape(re.search(r'id="to-sql" class="button" href="([^"]+)"', page)[1])
+    [statement] = parse_qs(urlsplit(link).query)["q"]
+    assert "rowtime >= 1000000000000" in statement and "The text filter is not included" in statement
+    wanted = [record.value["total"] for record in topic.read() if record.partition == 1]
+    assert 0 < len(wanted) < 8 and sorted(row.total for row in cluster.sql(statement)) == sorted(wanted)

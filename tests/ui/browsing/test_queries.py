@@ -1,7 +1,5 @@
 """The SQL console: results, errors, live updates, limits and cancellation."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 from urllib.parse import urlencode

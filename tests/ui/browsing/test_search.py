@@ -1,7 +1,5 @@
 """Searching, paging, following and exporting, compared with reading the whole topic."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

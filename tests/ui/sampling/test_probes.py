@@ -1,7 +1,5 @@
 """Rates, lag and history, with a manual clock and without threads."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

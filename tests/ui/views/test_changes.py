@@ -1,7 +1,5 @@
 """Changes to topics, groups, connectors, dead letters, schemas and brokers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,8 +1,11 @@
 """The console's page of job queues."""
 
-from __future__ import annotations
+from functools import partial
+
+import pytest
 
 import streamlog
+from streamlog import connectors
 from tests.support.busy_queue import COUNTS, busy_queue
 from tests.ui.consoles import MARKUP, client_of
 
@@ -102,3 +105,64 @@ def test_queues_that_share_dead_letters_are_kept_apart(cluster) -> None:
         readers = console.json("/topics/emails/readers")["queues"]
         assert [reader["queue"] for reader in readers] == ["mailers", "printers"]
         assert "/queue?name=printers" in console.page("/topics/emails/readers")
+
+
+def reject_negative(job):
+    if job.value < 0:
+        raise streamlog.Reject("negative")
+
+
+def queue_of_amounts(cluster):
+    amounts = cluster.declare_topic("amounts", key=str, value=int, partitions=2)
+    return amounts, cluster.share_group("billing", [amounts], dead_letters="dead")
+
+
+def test_failed_jobs_are_listed_without_a_new_sample(cluster) -> None:
+    amounts, queue = queue_of_amounts(cluster)
+    with client_of(cluster) as console:
+        console.sample()
+        console.site.sampler.queues.stop(10_000)
+        amounts.write(-1)
+        queue.run(reject_negative, stop_at_end=True)
+        shown = console.json("/queue?name=billing")
+    assert shown["queue"]["failed"] == len(shown["failed"]) == 1
+
+
+def test_opened_failed_job_can_be_retried_and_is_confirmed_once(cluster) -> None:
+    amounts, queue = queue_of_amounts(cluster)
+    amounts.write(-1)
+    queue.run(reject_negative, stop_at_end=True)
+    with client_of(cluster, allow_changes=True) as console:
+        [job] = console.json("/queue?name=billing")["failed"]
+        page = console.page(job["url"])
+        assert all(text in page for text in (job["name"], 'href="/queue?name=billing"', ">Retry<"))
+        location = console.post("/queue/retry", name="billing", job=job["job"], back=job["url"]).location
+        assert ["Enqueued job" in console.page(location) for _ in range(2)] == [True, False]
+        assert ">Retry<" not in console.page(job["url"])
+
+
+@pytest.mark.parametrize("is_queue", [True, False])
+def test_edit_and_send_replaces_a_failure(cluster, is_queue) -> None:
+    amounts, queue = queue_of_amounts(cluster)
+    others = cluster.share_group("audit", [amounts])
+    amounts.write(-1, key="ann", headers={"trace": b"7"})
+    if is_queue:
+        run = partial(queue.run, stop_at_end=True)
+    else:
+        run = partial(cluster.consumer_group("sums", [amounts]).run, stop_at_end=True, dead_letters="dead")
+    run(reject_negative)
+    with client_of(cluster, allow_changes=True) as console:
+        [letter] = cluster.topic("dead").read()
+        position = f"{letter.partition}@{letter.offset}"
+        form = console.json(f"/topics/dead/produce?record={position}")["form"]
+        assert form["headers"] == "trace=7"
+        assert f'name="letter" value="{position}"' in console.page(f"/topics/dead/produce?record={position}")
+        fields = {"letter": position, "key": "ann", "key_format": "text", "headers": form["headers"]}
+        console.post("/topics/dead/produce", 400, value="one", value_format="text", **fields)
+        console.post("/topics/dead/produce", value="1", value_format="text", **fields)
+        console.post("/topics/dead/produce", 400, value="2", value_format="text", **fields)
+    handled, audited = [], []
+    run(lambda job: handled.append((job.key, job.value, dict(job.headers)["trace"])))
+    others.run(lambda job: audited.append(job.value), stop_at_end=True)
+    assert (handled, audited) == ([("ann", 1, b"7")], [-1])
+    assert not list(connectors.pending_letters(cluster, "dead"))

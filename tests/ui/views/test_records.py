@@ -1,7 +1,5 @@
 """Hostile records and names stay text, and editing a record loses nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import quote_plus
 

@@ -1,7 +1,5 @@
 """Users, and the SASL exchange that authenticates a connection."""
 
-from __future__ import annotations
-
 from tests.wire.wire_client import WireClient
 
 USERS = {"alice": "secret"}

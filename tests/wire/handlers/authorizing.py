@@ -1,7 +1,5 @@
 """A listener that enforces ACLs, its users, and the codes of resources and operations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

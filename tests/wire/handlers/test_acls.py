@@ -1,11 +1,10 @@
 """ACL requests, sent directly and through confluent-kafka's admin client."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog
 from tests.wire.handlers.authenticating import authenticate
+from tests.wire.handlers.authorizing import ALTER, CLUSTER, READ, TOPIC, allow
 from tests.wire.wire_client import WireClient, batch, produce
 
 USERS = {"alice": "secret"}
@@ -27,7 +26,10 @@ def acl(name: str, **fields: object) -> dict[str, object]:
 
 
 def test_acls_are_created_described_and_deleted(cluster: streamlog.Cluster) -> None:
-    with cluster.listen(users=USERS) as listener, WireClient(listener.bootstrap_servers) as client:
+    with (
+        cluster.listen(users=USERS, super_users=["alice"]) as listener,
+        WireClient(listener.bootstrap_servers) as client,
+    ):
         assert authenticate(client) == 0
         creations = [acl("a"), acl("a", operation=4), acl("b"), acl("c", operation=1)]
         results = client.call("CreateAcls", 3, creations=creations)["results"]
@@ -65,9 +67,9 @@ def test_super_users_close_the_resources_without_an_acl(cluster, options, is_all
         client.call("SaslHandshake", 1, mechanism="PLAIN")
         assert client.call("SaslAuthenticate", 1, auth_bytes=b"\0alice\0secret")["error_code"] == 0
         assert (produce(client, "orders", batch(b"a"))["error_code"] == 0) == is_allowed
-        assert (
-            client.call("CreateAcls", 3, creations=[acl("a")])["results"][0]["error_code"] == 0
-        ) == is_allowed
+        assert (client.call("CreateAcls", 3, creations=[acl("a")])["results"][0]["error_code"] == 0) == (
+            is_allowed and bool(options)
+        )
 
 
 def test_confluent_kafka_manages_acls(cluster: streamlog.Cluster) -> None:
@@ -112,3 +114,27 @@ def test_confluent_kafka_manages_acls(cluster: streamlog.Cluster) -> None:
         (future,) = administrator.delete_acls([everything]).values()
         assert future.result(10) == [rule]
         assert may_write("bob", "other")
+
+
+@pytest.mark.parametrize("has_other_acl", [False, True])
+def test_without_super_users_only_a_first_acl_on_the_cluster_is_accepted(
+    cluster, has_other_acl: bool
+) -> None:
+    def create(*creations: dict[str, object]) -> dict[str, object]:
+        return client.call("CreateAcls", 3, creations=list(creations))["results"][0]
+
+    if has_other_acl:
+        allow(cluster, TOPIC, "salaries", READ, "User:bob")
+    with cluster.listen(users=USERS) as listener, WireClient(listener.bootstrap_servers) as client:
+        assert authenticate(client) == 0
+        deletion = {"deletions": [{"name": "bob", "mechanism": 1}], "upsertions": []}
+        for denial in (
+            create(acl("orders")),
+            *client.call("DeleteAcls", 3, filters=[ANY])["filter_results"],
+            *client.call("AlterUserScramCredentials", 0, **deletion)["results"],
+        ):
+            assert denial["error_code"] == 31 and "super_users" in denial["error_message"]
+        own = acl("kafka-cluster", resource_type=CLUSTER, principal="User:alice", operation=ALTER)
+        assert (
+            create(own)["error_code"] == create(acl("orders"))["error_code"] == (31 if has_other_acl else 0)
+        )

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import streamlog
 from tests.support.waiting import until
 from tests.wire.wire_client import WireClient, batch, produce

@@ -1,7 +1,5 @@
 """SASL authentication, with raw requests and with confluent-kafka."""
 
-from __future__ import annotations
-
 import socket
 import time
 

@@ -1,7 +1,5 @@
 """ACL enforcement: first for every version of every API, then the detailed rules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Groups of the consumer protocol (KIP-848), from the listener down to their stored records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

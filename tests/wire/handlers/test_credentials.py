@@ -1,7 +1,5 @@
 """SCRAM credential requests, sent directly and through confluent-kafka's admin client."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,7 +42,10 @@ def describe(client: WireClient, *users: str) -> dict[str, Any]:
 
 @pytest.fixture
 def alice(cluster: streamlog.Cluster) -> Iterator[WireClient]:
-    with cluster.listen(users=USERS) as listener, WireClient(listener.bootstrap_servers) as client:
+    with (
+        cluster.listen(users=USERS, allow_everyone_if_no_acl_found=True) as listener,
+        WireClient(listener.bootstrap_servers) as client,
+    ):
         assert authenticate(client) == 0
         yield client
 
@@ -69,12 +70,15 @@ def test_credentials_are_altered_and_described(alice: WireClient) -> None:
 def test_credentials_survive_a_restart(tmp_path: Path) -> None:
     with (
         streamlog.open(tmp_path / "d", sync="off") as cluster,
-        cluster.listen(users=USERS) as listener,
+        cluster.listen(users=USERS, allow_everyone_if_no_acl_found=True) as listener,
         WireClient(listener.bootstrap_servers) as client,
     ):
         assert authenticate(client) == 0
         assert alter(client, upsertions=[upsertion("bob", "new")]) == {"bob": 0}
-    with streamlog.open(tmp_path / "d", sync="off") as cluster, cluster.listen(users=USERS) as listener:
+    with (
+        streamlog.open(tmp_path / "d", sync="off") as cluster,
+        cluster.listen(users=USERS, allow_everyone_if_no_acl_found=True) as listener,
+    ):
         for user, password, code in (("bob", "new", 0), ("alice", "secret", 0), ("bob", "secret", 58)):
             with WireClient(listener.bootstrap_servers) as client:
                 assert authenticate(client, user, password) == code
@@ -84,7 +88,7 @@ def test_credentials_survive_a_restart(tmp_path: Path) -> None:
 def test_confluent_kafka_manages_credentials(cluster: streamlog.Cluster, mechanism: str) -> None:
     kafka = pytest.importorskip("confluent_kafka")
     admin = pytest.importorskip("confluent_kafka.admin")
-    with cluster.listen(users=USERS) as listener:
+    with cluster.listen(users=USERS, allow_everyone_if_no_acl_found=True) as listener:
 
         def options(user: str, password: str) -> dict[str, object]:
             return {

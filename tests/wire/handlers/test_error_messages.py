@@ -1,7 +1,5 @@
 """Error messages of admin requests. tests/integration/kafka compares all of them with a real broker."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

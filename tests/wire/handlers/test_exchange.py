@@ -1,7 +1,5 @@
 """Client requests that are processed in a turn run by an application thread."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

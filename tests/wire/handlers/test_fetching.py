@@ -1,7 +1,5 @@
 """Fetch requests: whole batches, long polling and errors."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

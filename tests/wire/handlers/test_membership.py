@@ -1,7 +1,5 @@
 """Group membership over the wire: joining, rebalancing and sharing a group with in-process members."""
 
-from __future__ import annotations
-
 import streamlog
 from streamlog.core.group.consumer_protocol import Subscription, decode_assignment, encode_subscription
 from tests.wire.wire_client import WireClient

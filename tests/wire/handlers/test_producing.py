@@ -1,7 +1,5 @@
 """Produce requests: a client's batches are stored byte for byte, or rejected per partition."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Requests that alter and describe client quotas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

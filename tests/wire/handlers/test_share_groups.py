@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from streamlog import Cluster
 from tests.wire.consumer_group import WireGroup
 from tests.wire.share_member import Member, configure, offsets

@@ -1,7 +1,5 @@
 """With `require_stable`, OffsetFetch never returns an offset that a committing transaction replaces."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 

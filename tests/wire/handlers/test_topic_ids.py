@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import streamlog
 from tests.wire.wire_client import WireClient, batch, fetch_fields, produce_fields
 

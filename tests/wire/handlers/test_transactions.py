@@ -1,7 +1,5 @@
 """Transactions over the wire, for old clients, which keep their epoch, and for KIP-890 clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from threading import Event
@@ -226,7 +224,7 @@ def test_record_is_rejected_if_its_transaction_ends_before_the_append(
                 old.client = coordinator
                 assert old.end(True) == 0
             assert old.add(0) == 0
-            monkeypatch.setattr(wire_transactions, "join", hold)
+            monkeypatch.setattr("streamlog.wire.handlers.producing.join", hold)
             late = batch(b"late", base_sequence=int(has_written), transactional=True, **old.stamp)
             leader.send("Produce", 9, **produce_fields("orders", late, transactional_id="t"))
             until(lambda: appends)

@@ -1,7 +1,5 @@
 """Round trips of every message version, and decoding of requests captured from real clients."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

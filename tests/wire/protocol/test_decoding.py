@@ -1,7 +1,5 @@
 """Decoding of truncated, oversized and invalid messages, and the deviations that are tolerated."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Encoding of records, default values and messages that do not match their schema."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 APIs that kafka-python lacks are covered only by `test_codec`.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Parsing of field definitions, and consistency of all message schemas."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.wire.protocol import schema

@@ -1,7 +1,5 @@
 """The example exchange of SCRAM, and the proof of a client."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode, b64encode

@@ -10,7 +10,10 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 import streamlog
+from streamlog.client.cluster.addresses import Addresses
 from streamlog.cluster.remote_clients import local_users
+from streamlog.errors import ListenerError
+from streamlog.runtime.platform import loopback_peers
 from streamlog.runtime.platform.loopback_peers import can_name_peers, peer_user_id
 from tests.wire.wire_client import WireClient
 
@@ -78,14 +81,27 @@ def test_member_of_the_directorys_group_is_served(serves, stranger, tmp_path, mo
         assert serves(cluster)
 
 
-def test_everyone_is_served_where_peers_have_no_name(serves, stranger, monkeypatch):
-    monkeypatch.setattr(local_users, "can_name_peers", lambda: False)
+def test_server_does_not_start_where_peers_have_no_name(serves, monkeypatch):
+    for module in (local_users, loopback_peers):
+        monkeypatch.setattr(module, "can_name_peers", lambda: False)
     with streamlog.open(":memory:") as cluster:
-        assert serves(cluster)
+        with pytest.raises(ListenerError, match="insecure=True"):
+            serves(cluster)
+        assert serves(cluster, insecure=True) and serves(cluster, users={"alice": "secret"})
+        assert serves(Addresses(cluster).cluster)  # as the test tools have it
 
 
+def test_user_outside_the_namespace_is_unknown(serves, monkeypatch):
+    monkeypatch.setattr(loopback_peers, "_unmapped_user_id", os.geteuid)
+    with streamlog.open(":memory:") as cluster:
+        assert not serves(cluster)
+
+
+@pytest.mark.parametrize("has_netlink", [True, False])
 @pytest.mark.parametrize("client_host", ["127.0.0.1", "::ffff:127.0.0.1", "::1"])
-def test_peer_has_a_user_only_while_its_socket_is_open(client_host):
+def test_peer_has_a_user_only_while_its_socket_is_open(client_host, has_netlink, monkeypatch):
+    if not has_netlink:
+        monkeypatch.setattr(loopback_peers, "_from_netlink", lambda *_: None)
     family = socket.AF_INET6 if client_host == "::1" else socket.AF_INET
     try:
         server = socket.create_server((client_host.removeprefix("::ffff:"), 0), family=family)

@@ -1,7 +1,5 @@
 """The SASL state machine of a connection, tested without a socket."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """SCRAM: the example exchanges from the RFCs, and invalid messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from streamlog.errors import SaslAuthenticationError

@@ -1,7 +1,5 @@
 """A SCRAM proof must be exactly as long as the mechanism's digest."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 
 import pytest

@@ -1,7 +1,5 @@
 """Security requirements for opening a listener."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """TLS, tested with Python's `ssl` module and with confluent-kafka."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Connection handling. A misbehaving client must not affect other connections."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

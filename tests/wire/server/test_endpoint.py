@@ -1,7 +1,5 @@
 """The clients of a listener see that a broker is down, paused or isolated."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import ExitStack, suppress
@@ -75,7 +73,7 @@ def test_only_broker_keeps_its_connections_while_a_second_is_added(cluster, monk
         open_peers(*arguments)
 
     with cluster.listen() as listener, WireClient(listener.bootstrap_servers) as client:
-        monkeypatch.setattr(lifecycle, "open_peers", request_metadata_first)
+        monkeypatch.setattr("streamlog.cluster.peers.open_peers", request_metadata_first)
         cluster.add_broker()
         assert [broker["node_id"] for broker in listed] == [0]
         assert len(client.call("Metadata", 12, topics=None)["brokers"]) == 2

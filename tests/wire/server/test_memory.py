@@ -1,7 +1,5 @@
 """The memory limit shared by all clients (`streamlog.wire.server.memory`), which must not starve any client."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 from unittest.mock import Mock

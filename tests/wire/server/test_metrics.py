@@ -1,8 +1,10 @@
 """The listener's metrics against known traffic."""
 
-from __future__ import annotations
+import pytest
 
 import streamlog
+from streamlog.errors import PolicyViolationError, RecordTooLargeError
+from streamlog.testing import Faults
 from tests.wire.wire_client import WireClient, batch, fetch, produce
 
 SOCKETS = "kafka.server:type=socket-server-metrics"
@@ -51,3 +53,21 @@ def test_empty_fetch_is_not_counted_as_a_read(client: WireClient, cluster: strea
     assert metrics.value("kafka.server:type=BrokerTopicMetrics,name=TotalFetchRequestsPerSec") == 1
     assert metrics.value(f"{REQUEST}RequestsPerSec", request="FetchConsumer") == 1
     assert metrics.value(f"{REQUEST}RequestBytes", "Count", request="Fetch") == 4
+
+
+def test_rejected_records_count_as_errors(client: WireClient, cluster: streamlog.Cluster) -> None:
+    produce(client, "orders", batch(b"corrupt")[:-1] + b"?")
+    Faults(cluster).fail_next("Produce", PolicyViolationError, times=2)
+    produce(client, "orders", batch(b"injected"))
+    with cluster.producer(max_request_size=1_000) as producer:
+        with pytest.raises(PolicyViolationError):
+            producer.send("orders", b"injected").result()
+        with pytest.raises(RecordTooLargeError):
+            producer.send("orders", b"x" * 2_000)
+        with pytest.raises(RecordTooLargeError):
+            producer.send_many("orders", [(None, b"x" * 2_000)])
+        metrics = cluster.metrics()
+    for error, count in ("CORRUPT_RECORD", 1), ("POLICY_VIOLATION", 2):
+        assert metrics.value(f"{REQUEST}ErrorsPerSec", request="Produce", error=error) == count
+    [totals] = [metrics[name] for name in metrics if "type=producer-metrics" in name]
+    assert totals["record-error-total"] == 3

@@ -1,7 +1,5 @@
 """The address that the directory's owner announces while a cluster has several listeners."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """Throttling of clients that exceed their quotas, on real sockets: responses, delays and metrics."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -4,11 +4,9 @@ The application stores the types that it knows; see `values.output_types`. Where
 decide: they must all be JSON strings. A persistent query stores the decision, because its state depends on it.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -27,12 +25,10 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.persistent.catalogue.keys import EITHER, QUOTED, KeyLayout
 from streamlog.sql.typedefs import Column
 from streamlog.values.descriptions import Description, Encoding
-from streamlog.values.keys import text_of, unquoted, windowed_text_of
 from streamlog.values.output_types import OutputTypes
 from streamlog.values.shapes import ANY, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.values.keys import text_of, unquoted, windowed_text_of
 
 OUTPUT_TYPES: Final = " output"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the decision."""

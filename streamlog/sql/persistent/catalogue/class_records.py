@@ -1,28 +1,24 @@
 """Convert the records that SQL writes to a topic of `declare_topic`, so that its classes can read them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.client.declarations.descriptions import declarations_of
-from streamlog.client.reading.stored_keys import stored_keys
 from streamlog.errors import SerializationError
 from streamlog.sql.formats.column_decoders import INVALID, json_or_string, json_value, plain
 from streamlog.sql.functions.types import BIGINT, DOUBLE, SqlType, cast
 from streamlog.values.described_values import BINARY_FORMATS, readable
 from streamlog.values.descriptions import TEXT, Description
-from streamlog.values.exact_fits import key_test, value_test
-from streamlog.values.fitting import Fitted, RowFitter, way_to_write
-from streamlog.values.keys import NULL_KEY, text_of
 from streamlog.values.shapes import Misfit
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.reading.stored_keys import stored_keys
+lazy from streamlog.values.exact_fits import key_test, value_test
+lazy from streamlog.values.fitting import Fitted, RowFitter, way_to_write
+lazy from streamlog.values.keys import NULL_KEY, text_of
 
 FITTED_FORMATS: Final = ("json", *BINARY_FORMATS)
 

@@ -3,11 +3,9 @@
 Only new statements are checked, so entries that are already in the catalogue remain valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from datetime import datetime
 
+from streamlog.dates import datetime
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.date_patterns import java_format
@@ -16,8 +14,11 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
 from streamlog.sql.typedefs import OptionValues
+lazy from streamlog.schemas.generating import schema_of
+lazy from streamlog.sql.persistent.catalogue.schema_encoding import shape_of_columns
+lazy from streamlog.values.shapes import Misfit
 
-Statement = syntax.Create | syntax.CreateAs
+type Statement = syntax.Create | syntax.CreateAs
 _TIME_TYPES = ("BIGINT", "INTEGER", "DOUBLE", "DECIMAL", "TIMESTAMP", "DATE", "STRING", ANY)
 
 
@@ -137,10 +138,6 @@ def _of_schemas(statement: Statement, options: OptionValues, known: Declaration)
     values = {name: known.types[name] for name in known.value_names}
     for format, columns in ((known.value_format, values), (known.keys.format, dict(known.keys.columns))):
         if format in SCHEMA_TYPES:
-            from streamlog.schemas.generating import schema_of
-            from streamlog.sql.persistent.catalogue.schema_encoding import shape_of_columns
-            from streamlog.values.shapes import Misfit
-
             try:
                 schema_of(SCHEMA_TYPES[format], shape_of_columns(columns, is_wrapped=True))
             except Misfit as error:

@@ -10,10 +10,8 @@
 See `keys` for the formats of keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -53,10 +51,10 @@ from streamlog.sql.typedefs import OptionValues
 from streamlog.values.described_values import BINARY_FORMATS
 from streamlog.values.descriptions import TABLE, Description, Encoding
 from streamlog.values.shapes import TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.schemas.registry import registry_of
+lazy from streamlog.sql.formats.schema_values import SchemaValues
+lazy from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
 
 class Declaration(msgspec.Struct, frozen=True):
@@ -98,21 +96,23 @@ class Declaration(msgspec.Struct, frozen=True):
     """Whether a query fills it."""
     versions: dict[str, int] = {}
     """See `CatalogueEntry.versions`."""
+    actual_types: dict[str, SqlType] = {}
+    """See `CatalogueEntry.actual_types`."""
+    drops_zones: bool = False
+    """Whether its query writes naive times, like those in the rows that an earlier release has stored."""
     target_class: TargetClass | None = None
     """See `CatalogueEntry.target_class`."""
     later_fields: LaterFields | None = None
     """See `CatalogueEntry.later_fields`."""
     has_zoned_keys: Callable[[], bool] | None = None
     """Returns whether the times in the keys of the query that fills it had a zone; see `key_zones`."""
-    cluster: Cluster | None = None
+    cluster: "Cluster | None" = None
     """The cluster whose registry the formats use; see `bound`."""
 
     def bound(self, cluster: Cluster) -> Declaration:
         """Return the declaration with access to a cluster's schema registry, if its formats need that."""
         keys = self.keys
         if keys.format in SCHEMA_TYPES and keys.columns:
-            from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
-
             is_wrapped = len(keys.columns) > 1 or keys.format == "PROTOBUF"
             rows = SchemaRows(
                 cluster,
@@ -133,8 +133,6 @@ class Declaration(msgspec.Struct, frozen=True):
         """Return the encoder of the values if their format uses the registry. The declaration must be bound."""
         if self.value_format not in SCHEMA_TYPES:
             return None
-        from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
-
         columns = {name: self.types[name] for name in self.value_names}
         assert self.cluster is not None
         return SchemaRows(
@@ -190,9 +188,6 @@ class Declaration(msgspec.Struct, frozen=True):
         elif self.value_format == "KAFKA":
             values = PlainValues(self.columns)
         elif self.value_format in SCHEMA_TYPES:
-            from streamlog.schemas.registry import registry_of
-            from streamlog.sql.formats.schema_values import SchemaValues
-
             assert self.cluster is not None
             values = SchemaValues(
                 registry_of(self.cluster),
@@ -216,6 +211,7 @@ class Declaration(msgspec.Struct, frozen=True):
             self.headers,
             self.name,
             self._in_class_format(JsonValues(repeated, is_declared=True)) if has_copies else None,
+            self.actual_types,
         )
 
     def _in_class_format(self, values: ValueDecoder) -> ValueDecoder:
@@ -241,7 +237,9 @@ class Declaration(msgspec.Struct, frozen=True):
             encode = delimited_encoder(columns, self.writes_numbers, self.delimiter)
         else:
             encode = json_encoder(columns, self.writes_numbers, self.is_wrapped)
-        return zoned_encoder(encode, columns) if keeps_zones and not self.writes_numbers else encode
+        columns = {name: self.actual_types.get(name, type) for name, type in columns.items()}
+        has_zones = keeps_zones and not (self.writes_numbers or self.drops_zones)
+        return zoned_encoder(encode, columns) if has_zones else encode
 
 
 def declared(text: str, create: syntax.Create, has_plain_keys: bool = False) -> Declaration:

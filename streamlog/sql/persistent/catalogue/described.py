@@ -1,8 +1,6 @@
 """Map the stored description of a topic to SQL's columns, key layouts and decoders."""
 
-from __future__ import annotations
-
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final
@@ -11,19 +9,19 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.columns import Columns
-from streamlog.files.described_columns import CELL_TYPES, DescribedColumns
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.sql.formats.column_decoders import Report, from_json, ignore_losses
 from streamlog.sql.formats.shape_types import type_of_shape
-from streamlog.sql.formats.typed_json import is_supported, typed_columns
 from streamlog.sql.formats.value_formats import JsonValues, UnwrappedValues, ValueDecoder
 from streamlog.sql.functions.types import STRING, TEMPORAL, UNKNOWN, SqlType
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout
 from streamlog.sql.typedefs import Column
 from streamlog.values.described_values import BINARY_FORMATS, UNDECODABLE, completion, decoder_of, readable
 from streamlog.values.descriptions import Description, Encoding
-from streamlog.values.equal_keys import key_identities
 from streamlog.values.shapes import ANY, TypeShape, to_json
+lazy from streamlog.files.described_columns import CELL_TYPES, DescribedColumns
+lazy from streamlog.sql.formats.typed_json import FieldReader, is_supported, typed_reader
+lazy from streamlog.values.equal_keys import key_identities
 
 _KEY_FORMATS: Final = {
     "text": "PLAIN",
@@ -174,6 +172,14 @@ class BinaryValues(ValueDecoder):
         return self._of_json.read(replace(part, values=values), names, report)
 
 
+def _one_pass_reader(
+    columns: dict[str, SqlType], names: Sequence[str]
+) -> tuple[FieldReader | None, Container[str]]:
+    """Return the C extension's reader, which needs every field, and the fields that it leaves as strings."""
+    strings = {name: STRING for name in names if not is_supported([name], columns)}
+    return typed_reader(names, columns | strings), strings
+
+
 class ClassValues(JsonValues):
     """A decoder for the JSON of a class. A record that lacks a field has its default, as the class would read it."""
 
@@ -191,6 +197,7 @@ class ClassValues(JsonValues):
         } | {encoding.tag}
         self._with_nested_defaults = {field.name for field in fields if completion(field.shape)}
         self._batch_decoder = cache(partial(DescribedColumns, replace(encoding, format="json")))
+        self._one_pass_reader = cache(partial(_one_pass_reader, self.columns))
         self._scalars = {field.name for field in encoding.shape.fields if field.shape.kind in CELL_TYPES}
         if len({field.name.upper() for field in encoding.shape.fields}) < len(encoding.shape.fields):
             self._scalars.clear()  # a missing field may be read from the one in another letter case
@@ -211,14 +218,18 @@ class ClassValues(JsonValues):
                 block |= zip(some, decoder.read(part, some, report), strict=True)
         return [block[name] for name in names]
 
+    def regular_reader(self, names: Sequence[str]) -> FieldReader | None:
+        return typed_reader(names, self.columns) if self._are_scalars(names) else None
+
+    def _are_scalars(self, names: Sequence[str]) -> bool:
+        return self._scalars.issuperset(names) and self._with_nested_defaults.isdisjoint(names)
+
     def _regular_columns(self, part: Columns, names: Sequence[str], report: Report) -> list[Column] | None:
         """Decode scalar fields in one pass, or return None if a record is irregular or was imported."""
-        is_plain = self._scalars.issuperset(names) and self._with_nested_defaults.isdisjoint(names)
-        if not is_plain or any(BatchTypes(part.headers or ())):
+        if not self._are_scalars(names) or (part.headers and any(BatchTypes(part.headers))):
             return None
-        # The C extension is faster, but needs every field, and leaves some types as strings.
-        strings = {name: STRING for name in names if not is_supported([name], self.columns)}
-        if (typed := typed_columns(part.values or [], names, self.columns | strings)) is not None:
+        read, strings = self._one_pass_reader(tuple(names))
+        if read is not None and (typed := read(part.values or [])) is not None:
             return [
                 self._converted(name, column, from_json, report) if name in strings else column
                 for name, column in zip(names, typed, strict=True)

@@ -4,9 +4,7 @@ This happens whenever the entry is loaded, also with `mode="r"`, and is idempote
 `persistent.upgrade`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
@@ -14,17 +12,21 @@ from streamlog.sql.formats.inference import OVERRIDABLE
 from streamlog.sql.lexer import quoted, words_of
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import name_of, parts_of
+from streamlog.sql.persistent.catalogue.actual_types import TRAITS, types_of_traits
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
 from streamlog.sql.persistent.catalogue.rules import KSQLDB
 from streamlog.sql.persistent.catalogue.star_expansion import expanded
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
-if TYPE_CHECKING:
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+_LAST_WITHOUT_KEY_FORMS: Final = 10
 
 
 def restate(entry: CatalogueEntry) -> None:
     """Change an entry whose version is below the current one."""
     version = entry.semantics_version
+    entry.actual_types = types_of_traits(entry.found.get(TRAITS))
+    if version > _LAST_WITHOUT_KEY_FORMS:
+        return
     entry.key_forms = KeyForms(is_plain=version == 1)
     if not entry.query:
         return

@@ -6,18 +6,17 @@ Each record holds its definition as SQL, so `streamlog consume _sql` displays it
 Keys that start with `status:` hold the status of a query instead (see `status`), or of a topic (see `chains`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.formats.inference import WHOLE, Found
@@ -26,21 +25,20 @@ from streamlog.sql.lexer import quoted
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.class_records import TargetClass
-from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
-from streamlog.sql.persistent.catalogue.earlier_entries import restate
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.later_fields import LaterFields
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
 from streamlog.sql.persistent.catalogue.rules import EARLIER_OPTIONS, QueryOptions
-from streamlog.sql.semantics import VERSION, VERSIONS
 from streamlog.sql.typedefs import SqlValue
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
+lazy from streamlog.sql.persistent.catalogue.earlier_entries import restate
+lazy from streamlog.sql.semantics import LOST_ZONES, VERSION, VERSIONS
 
 TOPIC: Final = catalogue_log.TOPIC
 STATUS_PREFIX: Final = "status:"
 """The keys of entries are uppercase, so none of them has this prefix."""
+FORMAT_OPTIONS: Final = frozenset({"format", "key_format", "value_format"})
 
 _FROM_TEXT: Final = " FROM TEXT"
 """The suffix of an inferred type that was read from CSV."""
@@ -80,7 +78,7 @@ class CatalogueEntry(msgspec.Struct):
     """The query's semantics; see `catalogue.rules`. If None, they are ksqlDB's unless the query is nested."""
     options: QueryOptions = EARLIER_OPTIONS
     is_ksqldb: bool | None = None
-    """Whether the query is in ksqlDB's dialect, or None if its sources decide. Use `Planner.is_ksqldb`."""
+    """Whether it is in ksqlDB's dialect, or None if an earlier release did not store that. Use `Planner.is_ksqldb`."""
     versions: dict[str, int] = {}
     """For "key" and "value", the latest version of the subject when the columns were declared."""
     skip_idle_partitions: bool | None = None
@@ -97,6 +95,10 @@ class CatalogueEntry(msgspec.Struct):
     """The rules of an earlier version that can have affected its rows, until it is rebuilt."""
     inferred_types: dict[str, str] = {}
     """The type that the query gives to each column, in uppercase, that an earlier version declared with another."""
+    actual_types: dict[str, SqlType] = {}
+    """The types of the result columns whose strings hold more than the declaration says; see `held_types`."""
+    csv_keys: list[str] = []
+    """The key columns whose numbers come from CSV cells. A later file can add codes such as 01067, which stay text."""
     later_fields: LaterFields | None = None
     """The fields that the query's `*` passes on in addition to its columns."""
     unfinished_query: str | None = None
@@ -108,6 +110,11 @@ class CatalogueEntry(msgspec.Struct):
     def is_outdated(self) -> bool:
         """Whether it was stored under an earlier version of the rules, and has not been upgraded yet."""
         return self.semantics_version in VERSIONS[:-1]
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether its query rejects the values that it cannot convert, instead of making them NULL."""
+        return not (self.is_ksqldb or self.options.is_earlier)
 
     def check_version(self) -> None:
         """Raise SqlError unless the entry's rules are known. Call this before its records are read or written."""
@@ -130,9 +137,17 @@ class CatalogueEntry(msgspec.Struct):
             declared_in(self.create, self.key_forms.is_plain),
             is_result=bool(self.query),
             versions=self.versions,
+            actual_types=self.actual_types,
+            drops_zones=LOST_ZONES in self.earlier_rules,
             target_class=self.target_class,
             later_fields=self.later_fields,
         )
+        if self.csv_keys:
+            columns = tuple(
+                (name, msgspec.structs.replace(type, is_from_text=True) if name in self.csv_keys else type)
+                for name, type in known.keys.columns
+            )
+            known = msgspec.structs.replace(known, keys=msgspec.structs.replace(known.keys, columns=columns))
         # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
         if self.query and known.kind == "TABLE" and known.keys.format == "KAFKA":
             return msgspec.structs.replace(known, keys=msgspec.structs.replace(known.keys, format="PLAIN"))
@@ -148,14 +163,20 @@ class CatalogueEntry(msgspec.Struct):
 
     @property
     def names_format(self) -> bool:
-        """Whether the WITH clause of the entry's CREATE statement has a format, as ksqlDB requires."""
+        """Whether the WITH clause of the entry's CREATE statement has a format."""
         options = () if self.create is None else _parsed(self.create).options
-        return any(name in ("format", "key_format", "value_format") for name, _ in options)
+        return any(name in FORMAT_OPTIONS for name, _ in options)
 
     @property
     def grace_ms(self) -> int | None:
         """The delay of the WATERMARK in the entry's CREATE statement, if it has one."""
         return None if self.create is None else _parsed(self.create).grace_ms
+
+
+def csv_keys_of(known: Declaration, columns: Mapping[str, SqlType]) -> list[str]:
+    """Return `CatalogueEntry.csv_keys`, given the declaration of a query's result and the types that it computes."""
+    names = known.keys.names if known.keys.format == "PLAIN" and known.target_class is None else ()
+    return [name for name, type in columns.items() if name in names and type.is_csv_number]
 
 
 def as_text(found: Found) -> str | dict[str, str]:
@@ -181,7 +202,7 @@ def from_text(found: str | dict[str, str]) -> Found:
         name: msgspec.structs.replace(
             WHOLE if type == BIGINT else type,
             is_from_text=found[name].endswith(_FROM_TEXT),
-            keeps_fractions=found[name] == "BIGINT",
+            keeps_fractions=type == BIGINT and not found[name].endswith(_FROM_DATABASE),
         )
         for name, type in types.items()
         if isinstance(type, SqlType)

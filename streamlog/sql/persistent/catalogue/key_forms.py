@@ -4,8 +4,6 @@ Values can be converted, but keys cannot: other programs have read them from the
 split a group into two rows. A definition therefore keeps these properties until it is dropped.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,17 +4,16 @@ A query computes its keys in naive UTC, and a tombstone has no value that could 
 first such time of the input therefore decides for all keys, so that one key always has one spelling.
 """
 
-from __future__ import annotations
-
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.conversions import collecting
-from streamlog.sql.functions.zone_marks import has_marks, marking_zones
+from streamlog.sql.functions.types import ANY, SqlType
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, has_marks
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 
 with_zone: Final = partial(re.compile(rb'(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?)(?="|$)').sub, rb"\1Z")
@@ -37,6 +36,21 @@ def _names_in(nodes: Any) -> set[str]:
     return {name.name.upper() for name in columns_in(nodes)}
 
 
+def can_have_zones(type: SqlType) -> bool:
+    """Return whether a time that is computed from a column can have a zone. One from milliseconds cannot."""
+    return type.contains(*CLOCK_TYPES, "STRING", ANY)
+
+
+def can_have_zoned_keys(
+    query: syntax.Query, keys: Mapping[str, SqlType], sources: Iterable[TopicSource]
+) -> bool:
+    """Return whether the key columns of a query's result can have times with a zone."""
+    times = [name for name, type in keys.items() if type.name in CLOCK_TYPES]
+    names = names_in_keys(query, times)
+    inputs = (type for source in sources for name, type in source.columns.items() if name.upper() in names)
+    return bool(times) and any(map(can_have_zones, inputs))
+
+
 def has_zones(sources: Callable[[], Iterable[TopicSource]], names: set[str]) -> bool:
     """Return whether the first time in the named columns of a query's sources has a zone."""
     for source in sources():
@@ -45,7 +59,7 @@ def has_zones(sources: Callable[[], Iterable[TopicSource]], names: set[str]) -> 
             for name, type in source.columns.items()
             if name.upper() in names and type.contains("TIMESTAMP")
         ]
-        with marking_zones(), collecting():  # The query itself reports the values that cannot be decoded.
+        with collecting():  # The query itself reports the values that cannot be decoded.
             for part in source.records() if times else ():
                 for column in source.block(part, times).values():
                     if present := [time for time in column if time is not None]:

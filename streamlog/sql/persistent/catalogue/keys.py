@@ -13,14 +13,12 @@ A time window appends its start, as in /cart@1700000000000, and a session window
 millisecond, as in /cart@0-2000. Queries compute all their keys in the PLAIN format.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache
 from math import isfinite
 from struct import pack
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -38,25 +36,24 @@ from streamlog.sql.formats.column_decoders import (
     strings,
     unpacked,
 )
-from streamlog.sql.formats.object_keys import has_objects, unwrapped
 from streamlog.sql.formats.value_formats import cells_of
 from streamlog.sql.functions.identity import WHOLE_MAX
-from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import ANY, BIGINT, NESTED, SqlType, text_of
-from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
-from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.values.calendars import Calendar
 from streamlog.values.descriptions import Encoding
-from streamlog.values.equal_keys import key_identities
-from streamlog.values.keys import NULL_KEY, windowed_text_of
 from streamlog.values.numbers import trimmed, with_finite_numbers
-
-if TYPE_CHECKING:
-    from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
+lazy from streamlog.sql.formats.object_keys import has_objects, unwrapped
+lazy from streamlog.sql.functions.operators import item
+lazy from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
+lazy from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
+lazy from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
+lazy from streamlog.values.equal_keys import key_identities
+lazy from streamlog.values.keys import NULL_KEY, windowed_text_of
 
 IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
+    "INTERVAL",
 )
 """Types whose values can be recovered from the text of a key."""
 _ONE_SPELLING: Final = ("STRING", "BYTES", "ANY")
@@ -81,7 +78,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
     window_ms: int | None = None
     """The window size for windowed keys. It is 0 for session windows, whose keys include their end."""
     delimiter: str = ","
-    registered: SchemaRows | None = None
+    registered: "SchemaRows | None" = None
     """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
     captured_table: str | None = None
     """For a query that converts object keys, the result of `object_keys.selected_table`."""

@@ -4,8 +4,6 @@ The columns of a persistent query are fixed when it is created, but the records 
 result comes from one record, the fields that the query does not know are copied from that record to the result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -5,11 +5,9 @@ every reader ignores the record if its key has changed since then. The writer of
 effective value again, so that compaction keeps that one. Records without the header always apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.client.retrying import TRANSIENT_ERRORS
 from streamlog.client.services.derived_topics import COMPACTED, DerivedTopics
@@ -17,10 +15,8 @@ from streamlog.client.services.internals import backend_of, internal_producer, r
 from streamlog.client.services.sql_exports import CATALOGUE
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.runtime import new_lock
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
 
 TOPIC: Final = CATALOGUE
 BASE: Final = "base"

@@ -1,7 +1,5 @@
 """The properties of the WITH clause of a CREATE statement, and their allowed values."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from streamlog.config.durations import parse_duration

@@ -1,25 +1,20 @@
 """Decide whether a query reads a table that SQL has not declared as its current rows or as its changes."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from streamlog.client.declarations.descriptions import descriptions_of
 from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 from streamlog.client.services.derived_topics import is_compacted
-from streamlog.client.services.flow_registry import components
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
-from streamlog.files.change_headers import is_change, replaces_rows
 from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.described import Reading
 from streamlog.values.descriptions import TABLE, Description
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.services.flow_registry import components
+lazy from streamlog.files.change_headers import is_change, replaces_rows
 
 
 def implied_table(cluster: Cluster, topic: str, description: Description | None) -> Description | None:

@@ -9,18 +9,18 @@
 JSON has no NaN or infinity, so they are written as the strings "NaN", "Infinity" and "-Infinity".
 """
 
-from __future__ import annotations
-
 import io
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from datetime import date, datetime, time
+from datetime import time, timedelta
 from decimal import Decimal
 from math import isfinite
 from typing import Any
+lazy from csv import writer
 
 import msgspec
 
+from streamlog.dates import date, datetime
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
@@ -28,7 +28,7 @@ from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_zones
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.for_sql.rows import json_column, types_in
 
-Encode = Callable[[Sequence[Column], int], list[bytes | None]]
+type Encode = Callable[[Sequence[Column], int], list[bytes | None]]
 """Takes the value columns and the number of rows, and returns a record value per row."""
 
 
@@ -78,8 +78,6 @@ def zoned_encoder(encode: Encode, columns: Mapping[str, SqlType]) -> Encode:
 
 def delimited_line(row: Sequence[SqlValue], delimiter: str) -> bytes:
     """Serialize one row as delimited text."""
-    from csv import writer
-
     text = io.StringIO()
     # The line terminator makes the writer quote cells that contain line breaks.
     writer(text, delimiter=delimiter, lineterminator="\r\n").writerow(map(_cell, row))
@@ -89,6 +87,8 @@ def delimited_line(row: Sequence[SqlValue], delimiter: str) -> bytes:
 def _cell(value: SqlValue) -> SqlValue:
     if isinstance(value, bytes):
         return b64encode(value).decode()
+    if isinstance(value, timedelta):
+        return msgspec.to_builtins(value)
     return msgspec.json.encode(value).decode() if isinstance(value, (list, dict, msgspec.Raw)) else value
 
 

@@ -4,8 +4,6 @@ A query has standard semantics unless it is in ksqlDB's dialect and has a form t
 runs the queries of those forms under either semantics, and the nested planner runs all others.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec
@@ -29,6 +27,8 @@ class QueryOptions(msgspec.Struct, frozen=True):
     """Whether a join of a stream with any table follows the table's changes, instead of looking rows up."""
     replaces_simple: bool = False
     """Whether it is nested only to follow tables, and so writes its records as the simple planner would."""
+    reads_text: bool = True
+    """Whether 0.5.0 or an earlier release stored it, so that it reads strings until it is rebuilt; see `held_types`."""
     reads_tombstones: bool = False
     """Whether the simple planner takes a tombstone in a stream for a row of NULLs, as the nested one always does."""
 

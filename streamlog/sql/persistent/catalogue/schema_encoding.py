@@ -5,13 +5,12 @@ other producers write. In Protobuf, they are the message that the topic already 
 columns is registered. A key of one column is written without a record around it, except in Protobuf, as in ksqlDB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import UTC
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from streamlog.dates import datetime
 from streamlog.errors import SerializationError
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
@@ -34,9 +33,7 @@ from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values.shapes import Field, Misfit, TypeShape, without_symbols
 from streamlog.values.versions import numbered_like
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def shape_of_columns(columns: Mapping[str, SqlType], is_wrapped: bool) -> TypeShape:

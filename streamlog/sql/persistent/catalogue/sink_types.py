@@ -1,22 +1,23 @@
 """Give sinks the types of the columns that `row_encoding` writes as JSON strings. Stored records do not change."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import lru_cache
 from math import isfinite
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.files.column_types import HEADER, ColumnTypes, decimal_spec, native_headers, types_of
-from streamlog.sql.functions.zone_marks import CLOCK_TYPES
+lazy from streamlog.record import Headers, Record
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
 
-if TYPE_CHECKING:
-    from streamlog.record import Headers, Record
-    from streamlog.sql.persistent.catalogue.declarations import Declaration
-
-_SPECS: Final = {"DATE": "date", "TIME": "time", "TIMESTAMP": "timestamp", "BYTES": "binary"}
+_SPECS: Final = {
+    "DATE": "date",
+    "TIME": "time",
+    "TIMESTAMP": "timestamp",
+    "BYTES": "binary",
+    "INTERVAL": "duration",
+}
 _FIELDS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
@@ -38,13 +39,14 @@ class SinkTypes:
             if type.name == "DOUBLE" and known.is_result
         }
         """The start of each DOUBLE field if it is a string, as the average of decimals is."""
-        self._times = [name for name, type in types.items() if type.name in CLOCK_TYPES]
+        self._times = [name for name, type in types.items() if type.name == "TIME"]
+        """The times of day, for which sinks have no type with a zone."""
         self._strings = {name for name, type in types.items() if type.name == "STRING"}
         self._is_result = known.is_result and bool(types)
         self._headers = lru_cache(256)(self._new_headers)
 
     def apply(self, record: Record) -> Record:
-        """Return the record with a header of `files.column_types`, numbers in its DOUBLE columns and naive times."""
+        """Return the record with a header of `files.column_types`, numbers in its DOUBLE columns and no Z in a TIME."""
         if (value := record.value) is None:
             return record
         for name, start in self._doubles.items():
@@ -74,7 +76,7 @@ class SinkTypes:
 
 
 def _without_zones(value: bytes, names: list[str]) -> bytes:
-    """Remove the Z of a query's times. The column of a sink has one type, which is naive UTC as in SQL."""
+    """Remove the Z of the named times of day."""
     with suppress(msgspec.DecodeError):
         fields = _FIELDS.decode(value)
         naive = {

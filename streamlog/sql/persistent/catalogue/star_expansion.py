@@ -1,7 +1,5 @@
 """Expand `*` in the text of a query that is stored, so that its columns stay the same if a source gains more."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from streamlog.sql import syntax

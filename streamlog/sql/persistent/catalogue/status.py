@@ -5,10 +5,8 @@
 A query that has had no problems has no status record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -16,10 +14,8 @@ from msgspec.structs import replace
 from streamlog.errors.wording import plural
 from streamlog.sql.conversions import Problem, combined, null_warnings
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX, CatalogueEntry
-
-if TYPE_CHECKING:
-    from streamlog.client.rows import ResultWarning
-    from streamlog.sql.persistent.catalogue.log import CatalogueLog
+lazy from streamlog.client.rows import ResultWarning
+lazy from streamlog.sql.persistent.catalogue.log import CatalogueLog
 
 DROPPED: Final = ""
 """The key in `QueryStatus.skipped` for records that were not written to a dead-letter topic."""

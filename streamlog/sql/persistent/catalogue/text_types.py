@@ -1,27 +1,21 @@
 """Give applications the types of the numbers and durations that `row_encoding` writes as JSON strings."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 import msgspec
 
 from streamlog.errors import AuthorizationError, SqlError
-from streamlog.sql.declared.traits import DECIMAL, DURATION
 from streamlog.sql.persistent.catalogue.entries import TOPIC, Catalogue
-from streamlog.sql.persistent.catalogue.stored_traits import result_traits
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.functions.types import SqlType
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-
-_COLUMN_TYPES: Final = {"DECIMAL": Decimal, "DOUBLE": float}
+_COLUMN_TYPES: Final = {"DECIMAL": Decimal, "DOUBLE": float, "INTERVAL": timedelta}
 """A DOUBLE is written as a string if it is an average of decimals, or is not finite."""
-_TRAIT_TYPES: Final = {DECIMAL: Decimal, DURATION: timedelta}
 
 
-def text_types(cluster: Cluster, topic: str) -> tuple[dict[str, type], bool]:
+def text_types(cluster: Cluster, topic: str) -> tuple[dict[str, Any], bool]:
     """Return the Python types of a topic's fields that may be strings, and whether a query has written them.
 
     There are none if the catalogue is unreadable. As for sinks, the declaration of the topic's query wins, or else
@@ -35,10 +29,13 @@ def text_types(cluster: Cluster, topic: str) -> tuple[dict[str, type], bool]:
     entry = max(reversed(own), key=lambda entry: bool(entry.query), default=None)
     if entry is None or entry.declared.is_source:
         return {}, False
-    traits = result_traits(entry.found)
-    types = {
-        name: found
-        for name, type in entry.declared.types.items()
-        if (found := _COLUMN_TYPES.get(type.name) or _TRAIT_TYPES.get(traits.field(name).kind))
-    }
+    columns = entry.declared.types | entry.actual_types
+    types = {name: found for name, type in columns.items() if (found := _text_type(type))}
     return types, bool(entry.query)
+
+
+def _text_type(type: SqlType) -> Any:
+    """Return the `TextType` of `streams` for a column, or None if it has no such strings."""
+    parts: dict[str | None, SqlType] = {**dict(type.fields), **({None: type.element} if type.element else {})}
+    nested = {name: found for name, part in parts.items() if (found := _text_type(part))}
+    return nested or _COLUMN_TYPES.get(type.name)

@@ -5,25 +5,23 @@
 The state stores such values as strings. Aggregates that add or compare them receive them as their SQL types.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
-from datetime import datetime
 from itertools import cycle
 from typing import Final
 
 import msgspec
 
+from streamlog.dates import datetime
 from streamlog.sql.formats.column_decoders import from_json, parsed_strings
 from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of, widened
-from streamlog.sql.functions.zone_marks import CLOCK_TYPES, marking_zones, with_offsets, without_zone
+from streamlog.sql.functions.zone_marks import CLOCK_TYPES, with_offsets, without_zone
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.for_sql.aggregates import Aggregate, AggregateState, Partial
 from streamlog.streams.for_sql.rows import Selector, types_in
 
-STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
+STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP", "INTERVAL")
 """Types whose values are stored as strings in a state store."""
 _IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
 """Types whose strings sort in the same order as their values."""
@@ -49,8 +47,7 @@ def read_back(column: Column, type: SqlType) -> Column:
     """Convert a column of stored states to values of the given type."""
     if not type.contains(*STORED_AS_STRINGS):
         return column
-    with marking_zones():
-        return parsed_strings(column, type) or from_json(column, widened(type))
+    return parsed_strings(column, type) or from_json(column, widened(type))
 
 
 def restored(column: Column, type: SqlType) -> Column:
@@ -58,8 +55,7 @@ def restored(column: Column, type: SqlType) -> Column:
     if not type.contains(*STORED_AS_STRINGS):
         return column
     if type.name == "TIMESTAMP" and datetime in types_in(column):
-        with marking_zones():
-            column = list(map(without_zone, column))
+        column = list(map(without_zone, column))
     pairs = zip(column, read_back(column, widened(type, None)), strict=True)
     return [old if new is None or isinstance(old, (int, float)) else new for old, new in pairs]
 

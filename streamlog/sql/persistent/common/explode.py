@@ -8,8 +8,6 @@ Several calls in one query are zipped together, and shorter arrays are padded wi
 empty, no row is produced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Final, TypeGuard

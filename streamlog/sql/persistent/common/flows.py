@@ -10,11 +10,9 @@ Invariants of the flows between those steps:
  4. A step that holds results back declares for how long in `Node.delay_ms`, so later steps wait for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -29,9 +27,7 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import EACH, VALUES, AnyStream, AnyTable, Node, Operate, StreamOrTable
 from streamlog.streams.for_sql.rows import RowBatch
 from streamlog.streams.for_sql.steps import LookupRule, NewSearch
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Task
+lazy from streamlog.streams.for_sql.programs import Task
 
 GRACE_MS: Final = 86_400_000
 """The default grace period of windows and joins: one day, as in ksqlDB."""

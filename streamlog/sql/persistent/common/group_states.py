@@ -8,8 +8,6 @@ contributes nothing that cannot be retracted. If a grouping value cannot be read
 value as well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
@@ -150,7 +148,9 @@ class GroupStates:
             if takes_numbers:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
             elif about.compares:  # Undeclared columns may hold values of other types.
-                is_checked = compared.name == ANY or (compared.is_from_text and compared.name in TEMPORAL)
+                is_checked = compared.name == ANY or (
+                    compared.is_from_text and compared.name in (*TEMPORAL, "INTERVAL")
+                )
                 column = comparable_column(columns[0], compared) if is_checked else columns[0]
                 columns[0] = list(conformed(column, compared))
             if about.name == "STRING_AGG":

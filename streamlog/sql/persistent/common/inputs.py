@@ -6,13 +6,11 @@
 With one source, columns keep their names. With several, they are named `number.column`: `0.page`, `1.city`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -24,8 +22,7 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.formats.record_batches import check_row_keys
-from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
-from streamlog.sql.functions.zone_marks import marking_zones
+from streamlog.sql.functions.types import UNKNOWN, SqlType
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.key_forms import CURRENT_FORMS, KeyForms
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored, trimmed_keys
@@ -39,20 +36,17 @@ from streamlog.streams.for_sql.programs import ALL, Node, SourceNode, plain_name
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
 from streamlog.streams.for_sql.steps import LookupRule, batches
 from streamlog.values.equal_keys import as_stored
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.record import Record
-    from streamlog.sql.persistent.catalogue.declarations import Declaration
-    from streamlog.sql.persistent.catalogue.described import Reading
-    from streamlog.streams.for_sql.programs import Batch, Stream, Streams
-
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Record
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.sql.persistent.catalogue.described import Reading
+lazy from streamlog.streams.for_sql.programs import Batch, Stream, Streams
 
 _JSON_NATIVE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
 """Types that JSON represents natively."""
 _KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 """Types for which equal values serialize to equal keys."""
-_NO_KEY: Final = object()
+_NO_KEY = sentinel("_NO_KEY")
 _CONVERTED_KEYS_MAX: Final = 10_000
 
 
@@ -80,7 +74,7 @@ class QuerySource(msgspec.Struct):
     respells_keys: bool = False
     """Whether the keys are rewritten in the PLAIN format, because the topic has other spellings of them."""
     uuid_keys: frozenset[str] = frozenset()
-    """The key columns of a table that a join compares with declared UUIDs; see `uuid_keys`."""
+    """The key columns of a table that a join compares in their standard spelling; see `uuid_keys`."""
     checks_keys: bool = False
     """Whether the keys are compared as bytes, so that another spelling stops the query."""
     is_followed: bool = False
@@ -106,7 +100,7 @@ class QuerySource(msgspec.Struct):
         keys = self.keys
         if not self.is_table or self.source.partitions == 1 or keys.format == "KAFKA":
             return False
-        if keys.format not in SCHEMA_TYPES and [type for _, type in keys.columns] == [STRING]:
+        if keys.format not in SCHEMA_TYPES and [type.name for _, type in keys.columns] == ["STRING"]:
             return self.respells_keys and keys.declared is not None
         return self.respells_keys or keys.needs_conversion or bool(self.key and not self.has_plain_key)
 
@@ -142,7 +136,7 @@ def side_of(
         is_table,
         key,
         type,
-        type.name in _KEYS and (known.keys.format != "KAFKA" or type == STRING),
+        type.name in _KEYS and (known.keys.format != "KAFKA" or type.name == "STRING"),
         (known.keys.columns and source.key_layout) or known.keys,
         () if key is not None else known.keys.names,
         known.value_format != "NONE",
@@ -302,7 +296,11 @@ def flow_of(
     schema = RowSchema(
         {name: source.columns[own] for name, own in ordered.items()},
         ordered,
-        frozenset() if source.is_declared else frozenset(ordered),
+        frozenset(
+            name
+            for name, own in ordered.items()
+            if not source.is_declared or source.columns[own].is_csv_number
+        ),
         frozenset(not_in_values if source.is_declared else ordered),
         is_decoded=True,
     )
@@ -322,8 +320,7 @@ def flow_of(
     trims = key is not None and not side.key_forms.is_earlier  # as for the keys that a join computes
     if rewrites_keys:
         stream = stream.process(
-            _under_plain_key(side.key_type, side.keys.format == "KAFKA", trims),
-            value="bytes",
+            _under_plain_key(side.key_type, side.keys.format == "KAFKA", trims), value="bytes"
         )
         side = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain()))
         moves = True
@@ -336,8 +333,7 @@ def flow_of(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
     if converts:
-        convert = key_converter(side.keys, side.keys.as_plain(), trims, identifies=ignores_key)
-        stream = stream.process(convert, value=format)
+        stream = stream.process(_plain_key_converter(side, trims, ignores_key), value=format)
         moves = True
     if side.uuid_keys:
         stream = stream.process(key_respeller(side.keys.as_plain(), side.uuid_keys), value=format)
@@ -397,6 +393,12 @@ def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:
     return is_composite and any(type.name not in _KEYS for _, type in side.keys.columns)
 
 
+def _plain_key_converter(side: QuerySource, trims: bool, ignores_key: bool) -> Callable[[Record], Any]:
+    """Return the step that gives a source PLAIN keys. A tuple that a join compares by value gets its identity."""
+    is_tuple = bool(side.uuid_keys and side.keys.declared and side.keys.declared.inexact_parts)
+    return key_converter(side.keys, side.keys.as_plain(), trims and not is_tuple, ignores_key or is_tuple)
+
+
 def key_converter(
     keys: KeyLayout, to: KeyLayout, trims: bool = False, identifies: bool = False
 ) -> Callable[[Record], tuple[bytes | None, SqlValue]]:
@@ -448,10 +450,9 @@ class RowDecoder:
         self._kinds = {schema.type, type(None)} if side.has_values else {schema.type}
 
     def __call__(self, batch: Batch) -> list[Any]:
-        with marking_zones():
-            rows = self._directly(batch)
-            if rows is None:
-                rows = self._by_column(batch)
+        rows = self._directly(batch)
+        if rows is None:
+            rows = self._by_column(batch)
         provenance.announce(
             provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
         )

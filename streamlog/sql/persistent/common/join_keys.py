@@ -1,7 +1,5 @@
 """The rules for the keys of joins that both planners share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Final

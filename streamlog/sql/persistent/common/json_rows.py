@@ -1,9 +1,7 @@
 """The format of the rows that tables and simple joins keep in their stores and send through repartition topics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.serde import Serde
 from streamlog.files.typed_columns import field_reader
@@ -14,9 +12,7 @@ from streamlog.sql.persistent.common.exact_aggregates import STORED_AS_STRINGS, 
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.typedefs import Column
 from streamlog.streams.for_sql.rows import Bytes, Format
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Program
+lazy from streamlog.streams.for_sql.programs import Program
 
 
 class JsonRows(Format):

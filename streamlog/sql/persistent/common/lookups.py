@@ -3,13 +3,11 @@
 Such a query then writes every update, and the lookups wait for it; see `workers/chains.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import is_aggregate
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.parsing.tree_transforms import own_parts_of, parts_of
 
 
 def combines_rows(node: syntax.Node) -> bool:
@@ -19,6 +17,14 @@ def combines_rows(node: syntax.Node) -> bool:
         or isinstance(part, syntax.Over)
         or (isinstance(part, syntax.Query) and (part.group_by or part.is_distinct or part.order_by))
         for part in parts_of(node)
+    )
+
+
+def has_total(statement: syntax.Query) -> bool:
+    """Return whether a query or one of its subqueries has an aggregate without GROUP BY."""
+    return any(
+        isinstance(query, syntax.Query) and not query.group_by and any(map(is_aggregate, own_parts_of(query)))
+        for query in parts_of(statement)
     )
 
 

@@ -1,12 +1,10 @@
 """Serialize and write the results of a query, with the key format and the event time of their target."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from copy import copy
 from decimal import Decimal
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -27,12 +25,10 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import ALL, VALUES, AnyStream, Node, upstream_of
 from streamlog.streams.for_sql.rows import RowBatch, has_none, read_only
 from streamlog.streams.for_sql.steps import batches, converted
-
-if TYPE_CHECKING:
-    from streamlog.sql.formats.event_time import EventTime
-    from streamlog.sql.persistent.catalogue.declarations import Declaration
-    from streamlog.sql.persistent.catalogue.later_fields import LaterFields
-    from streamlog.streams.for_sql.programs import Batch, Task
+lazy from streamlog.sql.formats.event_time import EventTime
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.sql.persistent.catalogue.later_fields import LaterFields
+lazy from streamlog.streams.for_sql.programs import Batch, Task
 
 
 def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:

@@ -7,10 +7,8 @@ evaluates to None. Declared columns hold values of known types, so an expression
 The types of other columns are inspected in each batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from datetime import date, datetime, time
+from datetime import time, timedelta
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -19,6 +17,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.dates import date, datetime
 from streamlog.errors import SqlError
 from streamlog.files.typed_columns import field_reader
 from streamlog.sql import provenance, syntax
@@ -34,15 +33,16 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
+from streamlog.sql.persistent.catalogue.key_zones import can_have_zones
 from streamlog.sql.persistent.catalogue.keys import has_any_scale, trimmed_keys
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.for_sql.rows import Expression, PlainRow, types_in, written_keys
 from streamlog.values.numbers import with_finite_numbers
 
-Compute = Callable[[list[Any]], list[SqlValue]]
+type Compute = Callable[[list[Any]], list[SqlValue]]
 _PYTHON: Final = {
     "BOOLEAN": bool, "INTEGER": int, "BIGINT": int, "DOUBLE": float, "DECIMAL": Decimal, "STRING": str,
-    "BYTES": bytes, "DATE": date, "TIME": time, "TIMESTAMP": datetime,
+    "BYTES": bytes, "DATE": date, "TIME": time, "TIMESTAMP": datetime, "INTERVAL": timedelta,
 }  # fmt: skip
 """The Python type of each SQL type, used to decode rows from a state store or repartition topic."""
 _PLAIN: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT")
@@ -167,7 +167,7 @@ class RowExpressions:
         """Return whether an expression can yield the marked times of `zone_marks`, whose marks a key lacks."""
         used = [self._schema.columns.get(name, UNKNOWN) for name in self._expressions.used([expression])]
         is_time = self._expressions.check(expression).type.contains(*CLOCK_TYPES)
-        return is_time and any(type.contains(*CLOCK_TYPES) for type in used)
+        return is_time and any(map(can_have_zones, used))
 
     def group_value(self, expression: syntax.Expression) -> StreamExpression:
         """Return an expression for a grouping value in the form that the group's state holds."""
@@ -215,7 +215,7 @@ class RowExpressions:
         if (has_any_scale(type) or type.name in NESTED) and not self._key_forms.is_earlier:
             compute = _trimmed(compute, type)
         if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
-            if type.name in (*TEMPORAL, "DECIMAL") and not self._key_forms.has_quotes:
+            if type.name in (*TEMPORAL, "DECIMAL", "INTERVAL") and not self._key_forms.has_quotes:
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
             return lambda rows: _fitted(compute(rows), type)
         if type.name in ("DECIMAL", "DOUBLE") and not self._key_forms.has_raw_numbers:

@@ -1,7 +1,5 @@
 """The checks for an ORDER BY that would have no effect. A persistent query cannot sort all its input."""
 
-from __future__ import annotations
-
 from streamlog.sql import syntax
 from streamlog.sql.functions.aggregates import AGGREGATES, IN_ROW_ORDER
 from streamlog.sql.lexer import error_at

@@ -5,19 +5,14 @@ or the view wrote only one update of a row per batch, as it does until it is loo
 the timestamps of its input, so comparing those shows which versions it has.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from streamlog.client.reading.compacted_offsets import GapFinder
 from streamlog.record import TopicPartition
 from streamlog.streams.for_sql.deployment import read_committed
 from streamlog.streams.for_sql.running import all_partitions
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 def timestamps_of(cluster: Cluster, topic: str) -> Counter[int]:

@@ -4,8 +4,6 @@ A persistent query evaluates an expression when a row arrives, and again when th
 evaluates one because time has passed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 

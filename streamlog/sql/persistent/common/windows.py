@@ -1,9 +1,7 @@
 """The WINDOW clause of a persistent or push query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,10 +12,8 @@ from streamlog.sql.persistent.common.flows import GRACE_MS
 from streamlog.streams.for_sql.aggregates import session
 from streamlog.streams.for_sql.rows import LAST_MS, CalendarWindows, TimeWindows, Windows
 from streamlog.values.calendars import DAY_MS, UNITS
-
-if TYPE_CHECKING:
-    from streamlog.sql.persistent.common.inputs import QuerySource
-    from streamlog.streams.for_sql.programs import Streams
+lazy from streamlog.sql.persistent.common.inputs import QuerySource
+lazy from streamlog.streams.for_sql.programs import Streams
 
 RETENTION_MS: Final = 86_400_000
 """ksqlDB's default retention, which counts from the start of a window. Older windows are read from the topic."""

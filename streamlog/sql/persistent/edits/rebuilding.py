@@ -1,10 +1,8 @@
 """Apply the remedies of `streams.deployment` to a persistent query, while it is paused in every process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -47,11 +45,9 @@ from streamlog.streams.for_sql.running import (
     rebuild,
     run,
 )
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.for_sql.deployment import Deployment
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.streams.for_sql.deployment import Deployment
 
 ALLOW_LOSS: Final = "allow_loss"
 """The option that lets a rebuild use incomplete input."""

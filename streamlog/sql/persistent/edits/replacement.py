@@ -6,9 +6,7 @@ equals its new SELECT. The option `on_change` overrides that, and decides about 
 the state, and 'rebuild' computes it and the query's table again. ksqlDB's dialect keeps the rows, as ksqlDB does.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
@@ -55,10 +53,8 @@ from streamlog.streams.for_sql.deployment import (
     note_unknown_groups,
 )
 from streamlog.streams.for_sql.running import rebuild
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 ON_CHANGE: Final = "on_change"
 _OF_EDITS: Final = (Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE, Kind.UNFINISHED, Kind.PARTITIONS)

@@ -1,9 +1,6 @@
 """Find out how an edit of a query affects the rows that it has written, and rename their columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -15,11 +12,9 @@ from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.deployment import read_committed
+lazy from streamlog.client.cluster.cluster import Cluster
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-
-Records = dict[tuple[int, bytes | None], tuple[bytes | None, int]]
+type Records = dict[tuple[int, bytes | None], tuple[bytes | None, int]]
 """Values and timestamps by partition and key."""
 
 

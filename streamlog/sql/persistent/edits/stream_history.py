@@ -4,11 +4,9 @@ An edit does not write a stream's records again, because its other readers would
 therefore lists the columns in which its earlier records differ from its query, until a statement accepts that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,10 +20,8 @@ from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.edits.rebuilding import describe_deleted_input
 from streamlog.sql.persistent.planner import parsed_query, query_of, sources_of
 from streamlog.sql.pull.sources import ask
-
-if TYPE_CHECKING:
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 ALL_COLUMNS: Final = "*"
 """In `CatalogueEntry.edited_columns`, an edit that changes which records the stream has."""

@@ -7,11 +7,9 @@ Stores and repartition topics are named `join-1`, `groups-2` and so on, in the o
 That order is part of the stored state of persistent queries, so it must not change.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -45,9 +43,7 @@ from streamlog.sql.persistent.nested.time_ranges import closing, range_of
 from streamlog.sql.persistent.nested.top_n import distinct, rank
 from streamlog.sql.typedefs import Fingerprint
 from streamlog.streams.for_sql.programs import SourceNode
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Streams
+lazy from streamlog.streams.for_sql.programs import Streams
 
 CLOCK_GRACE_MS: Final = 5_000
 """The default grace period of processing time. It allows for clocks that differ or are adjusted."""

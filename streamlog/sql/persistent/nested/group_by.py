@@ -4,11 +4,9 @@ Unlike in `simple/group_by.py`, NULL is always a group, and a group without rows
 they close. With EMIT FINAL, their results are a stream. All other results are a table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import ne
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
@@ -35,10 +33,8 @@ from streamlog.streams.for_sql.rows import (
     has_none,
     written_keys,
 )
-from streamlog.streams.for_sql.steps import add_aggregation, final
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Task
+from streamlog.streams.for_sql.steps import TOTAL, add_aggregation, final
+lazy from streamlog.streams.for_sql.programs import Task
 
 _NEVER_MS: Final = 1 << 60
 """The window of a group whose time is NULL, and which therefore never expires."""
@@ -83,6 +79,7 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
         counter=states.counter if flow.is_table and spec.keys else None,
         is_net=True,
         is_local=spread is not None,
+        is_total=not spec.keys and windows is None,
     )
     is_final = step.is_final and spec.window is not None
     node = final(program, table.node, windows, at_end=True) if is_final and windows else table.node
@@ -116,7 +113,7 @@ def _key(
     `are_plain` tells whether all parts are scalars of their declared types.
     """
     if not keys:
-        return StreamExpression("'all'", lambda some: ["all"] * len(some))
+        return StreamExpression("'all'", lambda some: [TOTAL] * len(some))
     # In a list, dates and times are encoded like their strings, so converting them can wait until then.
     parts = [
         rows.compute(key)

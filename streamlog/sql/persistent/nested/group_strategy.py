@@ -5,8 +5,6 @@ by the bound of an earlier window the same, with windows of one millisecond at a
 anything else                     a plain aggregation
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ two streams, with conditions that limit the time apart    an interval join
 anything else                                             a regular join, which keeps both sides
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -31,7 +29,7 @@ from streamlog.sql.persistent.nested.stored_rows import lifetime_of
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
 from streamlog.streams.for_sql.steps import LookupRule
 
-_Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
+type _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""
 
 

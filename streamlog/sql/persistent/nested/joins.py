@@ -7,8 +7,6 @@
 Without a limit in time or RETENTION, the rows of both sides are kept indefinitely.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

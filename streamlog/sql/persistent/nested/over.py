@@ -5,8 +5,6 @@ sorted within the grace period, and each result is emitted once. Rows that are o
 sorting. Anything else gives a table, whose results are updated when rows arrive or change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import accumulate, chain
 from typing import Any

@@ -3,8 +3,6 @@
 The frames and the ranking functions are those of pull queries; see `columns.window_functions`.
 """
 
-from __future__ import annotations
-
 from math import ceil
 from typing import Any, Final
 

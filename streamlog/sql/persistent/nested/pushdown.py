@@ -3,8 +3,6 @@
 A condition on both sides of an inner join becomes a join condition, and an upper limit on a rank makes a top-N.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from math import ceil, floor
 from typing import Any, Final
@@ -33,7 +31,7 @@ from streamlog.sql.persistent.nested.relations import (
 )
 from streamlog.sql.typedefs import Parameters
 
-Conditions = Sequence[syntax.Expression]
+type Conditions = Sequence[syntax.Expression]
 MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 
 

@@ -7,10 +7,8 @@ The result is a stream if rows are only ever added. Otherwise it is a table, who
 no selected columns do, as after a join of many rows with many, the keys have no meaning of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -41,10 +39,8 @@ from streamlog.sql.persistent.nested.relations import (
 from streamlog.sql.persistent.nested.translator import QueryTranslator
 from streamlog.sql.typedefs import Fingerprint, Parameters
 from streamlog.streams.for_sql.programs import HookedStreams, Hooks, Streams
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
 
 PARTS_MAX: Final = 50
 """The limit on SELECTs and joins, counting each use of a WITH query. Steps are planned recursively."""

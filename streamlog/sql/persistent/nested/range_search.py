@@ -4,8 +4,6 @@ That index cannot change, so the rows are kept in runs with one index each. A ru
 it is more than twice as long, so a row is indexed a logarithmic number of times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -17,7 +15,7 @@ from streamlog.sql.pull.range_index import RangeIndex
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.for_sql.steps import NewSearch
 
-_Operands = Callable[[list[RowStruct]], Block]
+type _Operands = Callable[[list[RowStruct]], Block]
 
 
 class _Run(NamedTuple):

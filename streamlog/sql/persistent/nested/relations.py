@@ -6,8 +6,6 @@ Expressions refer to columns by names that are unique within their relation, suc
 that occurs several times has the same `signature` each time, and is computed once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -22,7 +20,7 @@ from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.volatility import is_clock, volatile_call
 from streamlog.sql.typedefs import Fingerprint
 
-Columns = Mapping[str, SqlType]
+type Columns = Mapping[str, SqlType]
 WINDOW: Final = "a window."
 """The prefix of the columns that `Windows` adds."""
 WINDOW_TYPES: Final = {

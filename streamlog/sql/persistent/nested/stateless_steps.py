@@ -4,13 +4,11 @@ Renaming and omitting columns only changes the description of the rows, whose ty
 `compact` removes those before a step that stores or repartitions the rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import astuple, replace
 
@@ -39,9 +37,7 @@ from streamlog.streams.for_sql.programs import (
 )
 from streamlog.streams.for_sql.rows import ColumnFunction, RowBatch, has_none, running_max
 from streamlog.streams.for_sql.steps import computed
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Task
+lazy from streamlog.streams.for_sql.programs import Task
 
 
 def where(step: StepContext, flow: RowFlow, condition: syntax.Expression) -> RowFlow:

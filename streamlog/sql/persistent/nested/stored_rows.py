@@ -1,9 +1,7 @@
 """The keys, the serialized form and the lifetime of the rows that joins, rankings and window functions store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
-from datetime import date, datetime, time
+from datetime import time
 from decimal import Decimal
 from itertools import starmap
 from operator import attrgetter
@@ -15,6 +13,7 @@ from msgspec.structs import astuple
 
 from streamlog._native import speedups
 from streamlog.client.serde import Serde
+from streamlog.dates import date, datetime
 from streamlog.sql import syntax
 from streamlog.sql.columns.time_strings import normalized_time
 from streamlog.sql.formats.event_time import milliseconds
@@ -34,10 +33,10 @@ from streamlog.streams.for_sql.rows import (
     json_column,
     types_in,
 )
-from streamlog.streams.for_sql.steps import GroupingRule, KeyedInput, Lifetime, encoded_keys, regrouped
+from streamlog.streams.for_sql.steps import TOTAL, GroupingRule, KeyedInput, Lifetime, encoded_keys, regrouped
 from streamlog.values.keys import NULL_KEY
 
-ALL_ROWS: Final = b"all"
+ALL_ROWS: Final = TOTAL.encode()
 """The key of the only group, if there are no grouping expressions."""
 _NATIVE: Final = frozenset({NoneType, bool, int, float, str, bytes})
 _FROM_STRINGS: Final[Mapping[str, Any]] = {

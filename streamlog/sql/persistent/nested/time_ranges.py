@@ -7,8 +7,6 @@
 The results are conservative: they may allow more pairs than the conditions, which are still evaluated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
@@ -19,7 +17,7 @@ from streamlog.sql.functions.types import TIMESTAMP, type_of
 from streamlog.sql.persistent.common.flows import ExpiryTime, RowFlow
 from streamlog.sql.persistent.nested.relations import names_in
 
-Range = tuple[int, int]
+type Range = tuple[int, int]
 _MS: Final = timedelta(milliseconds=1)
 _INTEGERS: Final = ("BIGINT", "INTEGER")
 _CONVERSIONS: Final = ("FROM_UNIXTIME", "UNIX_TIMESTAMP")

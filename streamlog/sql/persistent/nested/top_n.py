@@ -6,8 +6,6 @@ operator    ["/cart"] -> [row, row]
 result      ["/cart",1] -> row, ["/cart",2] -> row          or /cart -> row if only the first row is kept
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain, repeat, zip_longest
 from typing import Any
@@ -33,7 +31,7 @@ from streamlog.streams.for_sql.programs import EACH, OLDS, VALUES, Node
 from streamlog.streams.for_sql.rows import RowBatch, SortOrder
 from streamlog.streams.for_sql.steps import ROW_NUMBER, Ranking, Updates, add_distinct, in_time_order, top
 
-Number = Callable[[list[Any]], list[RowStruct]]
+type Number = Callable[[list[Any]], list[RowStruct]]
 """Converts the ranked rows of a partition to result rows."""
 
 

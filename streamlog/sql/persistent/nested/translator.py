@@ -6,8 +6,6 @@ Each clause means what it does in a pull query. Not implemented: EXCEPT, INTERSE
 subqueries as values outside of WHERE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import reduce
 from typing import Any, Final, NamedTuple
@@ -18,12 +16,13 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
+from streamlog.sql.columns.held_values import with_uuid_keys
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Named, Plan
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.scan import ROW_ORDER, WRITE_ORDER
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, STRING, UNKNOWN, SqlType, either
+from streamlog.sql.functions.types import ANY, BIGINT, STRING, UNKNOWN, SqlType, either
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import (
     changed,
@@ -139,7 +138,10 @@ class QueryTranslator:
         plan = Plan(self._text, explosion.query, table, self._parameters)
         self.expansions |= expansions_of(plan, table)
         if query.where is not None:
-            relation = filtered(relation, conditions_of(_resolved(plan.rows, query.where)))
+            conditions = [
+                with_uuid_keys(condition, plan.rows.type_of) for condition in conditions_of(query.where)
+            ]
+            relation = filtered(relation, list(_resolved(plan.rows, tuple(conditions))))
         if plan.is_grouped:
             explosion.refuse_groups(self._text)
         if query.window is not None and not plan.is_grouped:
@@ -147,7 +149,7 @@ class QueryTranslator:
         selected = [*plan.selected, *plan.unselected_bounds]
         names = [*plan.names, *(bound.name for bound in plan.unselected_bounds)]
         types = [
-            explosion.type_of(self._text, item.expression, self._type(plan.results, item.expression))
+            explosion.type_of(self._text, item.expression, plan.results.check(item.expression).sure_type)
             for item in selected
         ]
         values = [_resolved(plan.results, item.expression) for item in selected]
@@ -173,13 +175,6 @@ class QueryTranslator:
         if is_distinct:
             relation = Distinct(query, (relation,), typed)
         return NamedRelation(relation, dict(zip(names, columns, strict=True)), names)
-
-    def _type(self, rows: ExpressionEvaluator, expression: syntax.Expression) -> SqlType:
-        found = rows.check(expression)
-        if found.type == INTERVAL:
-            message = "an INTERVAL cannot be stored; use EXTRACT(EPOCH FROM ...) to get its seconds"
-            raise self._error(expression, message)
-        return found.sure_type
 
     def _partition_by(self, plan: Plan) -> tuple[syntax.Expression, ...]:
         keys = plan.query.partition_by
@@ -320,7 +315,7 @@ class QueryTranslator:
     ) -> tuple[syntax.Expression, ...]:
         """Return the conditions of a join, including one for WITHIN."""
         conditions = [
-            condition
+            with_uuid_keys(condition, scope.type_of)
             for condition in conditions_of(clause.on)
             if fingerprint(condition) != fingerprint(syntax.Literal(True))
         ]

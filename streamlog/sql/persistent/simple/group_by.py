@@ -4,11 +4,9 @@ Under ksqlDB's rules, NULL in the only grouping column is no group, and a group 
 If the query has an aggregate that ksqlDB does not support on tables, such as MAX, that group is deleted all the same.
 """
 
-from __future__ import annotations
-
 from decimal import Decimal
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -29,9 +27,7 @@ from streamlog.streams.for_sql.aggregates import AggregateState
 from streamlog.streams.for_sql.programs import AnyStream, AnyTable, StreamOrTable, Table
 from streamlog.streams.for_sql.rows import ColumnFunction, has_none, read_only
 from streamlog.streams.for_sql.steps import add_aggregation
-
-if TYPE_CHECKING:
-    from streamlog.streams.for_sql.programs import Batch
+lazy from streamlog.streams.for_sql.programs import Batch
 
 STORE: Final = "groups"
 NULL_STORE: Final = "null-group"
@@ -50,8 +46,13 @@ class GroupBy:
         is_by_key: bool,
         is_standard: bool,
         is_ksqldb: bool,
+        is_total: bool,
     ) -> None:
-        """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
+        """Set up the grouping.
+
+        `is_by_key` is true if the query groups by the existing record key, and `is_total` if it has no GROUP BY.
+        """
+        self._is_total = is_total
         self._plan = plan
         self._rows = rows
         self._store = store
@@ -112,6 +113,7 @@ class GroupBy:
             None if self._window is None else windows_of(plan.text, self._window, is_read=not is_final),
             counter=self._states.counter if is_standard and not has_one_group else None,
             is_net=is_standard,
+            is_total=self._is_total and self._window is None,
         )
         return table.emit("final") if is_final else table
 

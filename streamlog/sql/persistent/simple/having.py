@@ -4,8 +4,6 @@ That follows from the group's previous state. `streams/deployment/outdated_outpu
 output was written from other states, or with another condition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import compress
 
@@ -14,7 +12,7 @@ from streamlog.streams.for_sql.aggregates import AggregateState
 from streamlog.streams.for_sql.programs import EACH, HAVING, OLDS, VALUES, AnyTable, Node
 from streamlog.streams.for_sql.rows import RowBatch
 
-Condition = Callable[[list[bytes | None], list[AggregateState]], list[bool]]
+type Condition = Callable[[list[bytes | None], list[AggregateState]], list[bool]]
 """Returns whether each group satisfies HAVING, given the record keys and the states."""
 
 

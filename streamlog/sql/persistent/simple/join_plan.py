@@ -9,14 +9,13 @@
 A query that was stored without its rules gets its planner from this decision, so the decision must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.held_values import with_uuid_keys
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named
 from streamlog.sql.parsing.tree_transforms import columns_in, conditions_of
 from streamlog.sql.persistent.common.inputs import QuerySource
@@ -24,7 +23,7 @@ from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal
 from streamlog.sql.persistent.common.uuid_keys import is_text_as_uuid, without_respelling
 from streamlog.sql.typedefs import Parameters
 
-_Pair = tuple[syntax.Expression, syntax.Expression]
+type _Pair = tuple[syntax.Expression, syntax.Expression]
 _NO_EQUALITY: Final = "ON has a condition other than an equality of the two sides"
 
 
@@ -152,6 +151,7 @@ class JoinPlan:
         if any(name.source is None and name.name.upper() in later for name in columns_in(condition)):
             return None  # Only the nested planner resolves names among the sources so far.
         self.expressions.check(condition)
+        condition = with_uuid_keys(condition, self.expressions.type_of)
         for pair in (condition.left, condition.right), (condition.right, condition.left):
             left, right = (
                 {int(column.partition(".")[0]) for column in self.expressions.used([operand])}

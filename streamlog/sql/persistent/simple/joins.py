@@ -5,8 +5,6 @@
 Invariant: only the columns that the query refers to are repartitioned and stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final

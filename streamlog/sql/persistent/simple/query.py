@@ -9,16 +9,14 @@ For a table, every change is written, and a row that WHERE or HAVING excludes is
 See `NestedQuery` for subqueries, window functions and the other kinds of joins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Plan, QueryInput
-from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
+from streamlog.sql.functions.types import NESTED, STRING, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import fingerprint
@@ -53,10 +51,8 @@ from streamlog.sql.persistent.simple.group_by import (
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.for_sql.programs import EACH, HookedStreams, Hooks, StreamOrTable, Streams
 from streamlog.streams.for_sql.programs import Table as StreamsTable
-from streamlog.streams.for_sql.steps import batches
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
+from streamlog.streams.for_sql.steps import TOTAL, batches
+lazy from streamlog.client.cluster.cluster import Cluster
 
 
 class SimpleQueryInput(Protocol):
@@ -110,8 +106,9 @@ class SimpleQuery:
         self._exploded = exploded(text, query)
         query = self._exploded.query
         plan = Plan(text, query, source.table, parameters)
-        if plan.is_grouped and not plan.groups:  # Aggregate all rows as a single group.
-            query = replace(query, group_by=(syntax.Literal("all"),))
+        self._is_total = plan.is_grouped and not plan.groups
+        if self._is_total:
+            query = replace(query, group_by=(syntax.Literal(TOTAL),))
             plan = Plan(text, query, source.table, parameters)
         self.query = query
         self.rules = rules
@@ -130,10 +127,6 @@ class SimpleQuery:
             raise error_at(text, query.window.at, query.window.width, message)
         if query.emit == "FINAL" and query.window is None:
             raise error_at(text, query.at, query.width, "EMIT FINAL needs a WINDOW clause")
-        for column in plan.selected:
-            if plan.results.check(column.expression).type == INTERVAL:
-                message = "an INTERVAL cannot be stored; use EXTRACT(EPOCH FROM ...) to get its seconds"
-                raise error_at(text, column.expression.at, column.expression.width, message)
         if plan.is_grouped and source.is_table:
             check_tables(plan)
         self.is_table = plan.is_grouped or source.is_table
@@ -404,7 +397,9 @@ class SimpleQuery:
 
         def add(flow: RowFlow, store: str, is_by_key: bool) -> GroupBy:
             rows, of = self._filtered(flow)
-            groups = GroupBy(plan, rows, target, store, is_by_key, is_standard, self.is_ksqldb)
+            groups = GroupBy(
+                plan, rows, target, store, is_by_key, is_standard, self.is_ksqldb, self._is_total
+            )
             results = groups.changes(of)
             if not source.is_table and limits_count(self.query.having):
                 results.node.asks |= {EACH}

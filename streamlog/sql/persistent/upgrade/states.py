@@ -10,8 +10,6 @@
 The aggregates of a query keep their names, so the recorded signature shows where each part of a state was.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -26,7 +24,13 @@ from streamlog.streams.for_sql.aggregates import Aggregates, AggregateState
 
 _PART: Final = re.compile(r", (?:(a\d+|g0|group\d*|n)=)([\w ]+)\(")
 """The name and the function of an aggregate in a signature."""
-_FORMS: Final = (forms.WITH_ORDER, forms.AS_NUMBER, forms.DURATION_ORDER, forms.DECIMAL_ORDER)
+_FORMS: Final = (
+    forms.WITH_ORDER,
+    forms.WITH_TIME_ORDER,
+    forms.DURATION_ORDER,
+    forms.DECIMAL_ORDER,
+    forms.TIME_ORDER,
+)
 """The functions that give an argument a comparable form."""
 
 
@@ -57,7 +61,10 @@ class StateConverter:
             if name.startswith("a") and functions.get(name, part.name) != part.name
         }
         """The aggregates that now have another kind of state, such as the exact sums of a table."""
-        converts = {position: _comparable(call.arguments) for position, call in enumerate(self._groups.calls)}
+        converts = {
+            position: _comparable(call.arguments, signature)
+            for position, call in enumerate(self._groups.calls)
+        }
         forms_by_position = {position: convert for position, convert in converts.items() if convert}
         self.of_members = forms_by_position if aggregates.is_table else {}
         self._forms = (
@@ -123,9 +130,9 @@ def _as_decimals(state: AggregateState) -> AggregateState:
     return [forms.decimal_of(value) if isinstance(value, str) else value for value in state]
 
 
-def _comparable(arguments: Sequence[syntax.Expression]) -> Callable[[Any], Any] | None:
-    """Return the function that gives the arguments of an aggregate their comparable forms, if they have any."""
-    converts = list(map(_form, arguments))
+def _comparable(arguments: Sequence[syntax.Expression], signature: str) -> Callable[[Any], Any] | None:
+    """Return the function that gives the arguments of an aggregate their comparable forms, if the state lacks them."""
+    converts = [_form(argument, signature) for argument in arguments]
     if not any(converts):
         return None
 
@@ -140,9 +147,11 @@ def _comparable(arguments: Sequence[syntax.Expression]) -> Callable[[Any], Any] 
     return of_row
 
 
-def _form(argument: syntax.Expression) -> Callable[[SqlValue], SqlValue] | None:
+def _form(argument: syntax.Expression, signature: str) -> Callable[[SqlValue], SqlValue] | None:
     if isinstance(argument, syntax.MakeStruct):
-        convert = _form(dict(argument.fields).get(forms.SORT_FIELD, syntax.Literal(None)))
+        convert = _form(dict(argument.fields).get(forms.SORT_FIELD, syntax.Literal(None)), signature)
         return convert and (lambda row: row | {forms.SORT_FIELD: convert(row[forms.SORT_FIELD])})
-    is_form = isinstance(argument, syntax.Call) and argument.name in _FORMS
+    is_form = (
+        isinstance(argument, syntax.Call) and argument.name in _FORMS and f"{argument.name}(" not in signature
+    )
     return forms.INTERNAL[argument.name][0] if is_form and isinstance(argument, syntax.Call) else None

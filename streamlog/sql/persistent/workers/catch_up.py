@@ -8,12 +8,10 @@ If a process is killed during the wait, it leaves the group after the session ti
 applies. A read-only cluster cannot run queries, so its result gets a warning instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,9 +19,8 @@ from streamlog.client.rows import ResultWarning
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import AuthorizationError, SqlError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
-from streamlog.sql.execution import seen_revisions, warn
+from streamlog.sql.execution import current_moment, seen_revisions, warn
 from streamlog.sql.persistent.catalogue.entries import TOPIC
-from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import (
     Planner,
     can_hold_results,
@@ -33,16 +30,16 @@ from streamlog.sql.persistent.planner import (
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, edit_group, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable, unfinished_sources
 from streamlog.streams.for_sql.running import Committed, Writers
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
-    from streamlog.sql.persistent.catalogue.status import QueryStatuses
-    from streamlog.sql.persistent.workers.chains import Chains
-    from streamlog.sql.persistent.workers.supervisor import Workers
-    from streamlog.sql.persistent.workers.worker import QueryWorker
-    from streamlog.streams.for_sql.programs import Links
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+lazy from streamlog.sql.persistent.catalogue.status import QueryStatuses
+lazy from streamlog.sql.persistent.common.lookups import has_total
+lazy from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
+lazy from streamlog.sql.persistent.workers.chains import Chains
+lazy from streamlog.sql.persistent.workers.supervisor import Workers
+lazy from streamlog.sql.persistent.workers.worker import QueryWorker
+lazy from streamlog.streams.for_sql.programs import Links
 
 STALLED_MS_MAX: Final = 60_000
 """The time limit for other processes that commit nothing."""
@@ -60,7 +57,7 @@ FETCH_WAIT_MS: Final = 10
 class _Chain(NamedTuple):
     """The state of the other queries that can release a query's results without giving it a record."""
 
-    links: Links
+    links: "Links"
     committed: dict[str, Committed]
 
 
@@ -71,7 +68,7 @@ class _Confirmed(NamedTuple):
     group: QueryGroup
     ends: list[tuple[str, list[int]]]
     chain: _Chain
-    assignment: tuple[QueryWorker, int] | None
+    assignment: "tuple[QueryWorker, int] | None"
     """The local worker that had all partitions, and the number of its rebalances."""
 
 
@@ -122,9 +119,10 @@ class CatchUp:
             if entry.is_paused and not self.await_edit(entry.name):
                 self._check_paused(entry)
                 continue
-            chain = self._check_chain(entry, done)
-            while not self._catch_up(entry.name, chain):
-                pass
+            with current_moment.set(None):  # a SELECT's moment must follow the query's results
+                chain = self._check_chain(entry, done)
+                while not self._catch_up(entry.name, chain):
+                    pass
             done.add(entry.name)
             self._check_clock(entry)
             worker = self.workers.get(entry.name)
@@ -252,7 +250,10 @@ class _Wait:
         self.owner: QueryWorker | None = None
         self.has_warned = self._has_restarted = False
         self._waited_ms = self._progress_ms = 0
-        self._needs_release = can_hold_results(query_of(entry)) and not self._workers.is_read_only
+        query = query_of(entry)
+        # No offset shows whether the row of an aggregate without input has been written.
+        may_lack_row = has_total(query) and not any(group.high_watermarks([group.output]).values())
+        self._needs_release = (can_hold_results(query) or may_lack_row) and not self._workers.is_read_only
         self._request: tuple[int, int] | None = None
         """The number of the request for the results that are held back, and when it was written."""
 

@@ -9,11 +9,9 @@ The records of a terminated query stay interleaved in its topic, so the catalogu
     key: status:topic:clicks     value: the ID of the topic
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.client.services.derived_topics import readable_config
 from streamlog.errors import AuthorizationError, SqlError, UnknownTopicOrPartitionError
@@ -21,17 +19,16 @@ from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX
 from streamlog.sql.persistent.catalogue.log import EMPTY
-from streamlog.sql.persistent.common.inputs import event_time_of
-from streamlog.sql.persistent.common.lookups import looked_up
 from streamlog.sql.persistent.planner import is_flat, query_of, sources_of, spelled
-from streamlog.streams.for_sql.programs import NO_LINKS, Feed, Inputs, Links, OutputClock, reached
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.formats.event_time import EventTime
-    from streamlog.sql.persistent.catalogue.declarations import Declaration
-    from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
-    from streamlog.sql.persistent.planner import Planner
+from streamlog.streams.for_sql.programs import reached
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.sql.formats.event_time import EventTime
+lazy from streamlog.sql.persistent.catalogue.declarations import Declaration
+lazy from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+lazy from streamlog.sql.persistent.common.inputs import event_time_of
+lazy from streamlog.sql.persistent.common.lookups import looked_up
+lazy from streamlog.sql.persistent.planner import Planner
+lazy from streamlog.streams.for_sql.programs import NO_LINKS, Feed, Inputs, Links, OutputClock
 
 INTERLEAVED: Final = STATUS_PREFIX + "topic:"
 """The key prefix of the notes. The status key of a query is uppercase after `STATUS_PREFIX`."""
@@ -41,8 +38,8 @@ class _Source(NamedTuple):
     """A topic as one query reads it."""
 
     topic: str
-    declared: Declaration | None
-    event_time: EventTime | None
+    declared: "Declaration | None"
+    event_time: "EventTime | None"
 
     @property
     def clock(self) -> str:
@@ -65,7 +62,7 @@ class _Query(NamedTuple):
     output: str
     uses_time: bool
     keeps_order: bool
-    event_time: EventTime | None
+    event_time: "EventTime | None"
     tables: frozenset[str]
 
 

@@ -10,11 +10,9 @@ SQL fails on the same record at every attempt, so stopping would block the query
 fixed, or may depend on a service that is temporarily down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.client.cancellation import check_cancelled
@@ -54,12 +52,10 @@ from streamlog.sql.persistent.catalogue.status import (
 from streamlog.streams.for_sql.programs import Faults
 from streamlog.streams.for_sql.rows import copied
 from streamlog.streams.for_sql.running import OUTPUT
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import Record
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.for_sql.programs import OutputRecords
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.record import Record
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.streams.for_sql.programs import OutputRecords
 
 OPTIONS: Final = ("on_error", "dead_letters")
 MESSAGE_CHARS_MAX: Final = 500
@@ -202,7 +198,7 @@ class QueryFaults(Faults):
             self._policy = ErrorPolicy("raise")
         self._skipped: Problems = {}
         self._has_letter_topic = False
-        self.nulls = Reports(entry is not None and not (entry.is_ksqldb or entry.options.is_earlier))
+        self.nulls = Reports() if entry is None else Reports(entry.is_strict, entry.earlier_rules)
         self._size_limit = size_limit
         self._bytes_max: dict[str, int] = {}
         """The last known limit of each topic whose records are checked before they are written."""

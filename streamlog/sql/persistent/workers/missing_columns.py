@@ -1,9 +1,6 @@
 """Stop a query when an imported table, or the view that a push query follows, loses a column that it uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from streamlog.client.declarations.descriptions import description_of, descriptions_of, source_tables_of
 from streamlog.client.reading.newest_record import newest_record
@@ -15,14 +12,12 @@ from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.values.descriptions import TABLE
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
-    from streamlog.record import Record
-    from streamlog.sql.context import Context
-    from streamlog.sql.functions.types import SqlType
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.columns import Columns
+lazy from streamlog.record import Record
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.functions.types import SqlType
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 
 class MissingColumns:

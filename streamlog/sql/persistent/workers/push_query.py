@@ -7,14 +7,12 @@ An aggregation or join therefore leaves nothing in the source cluster, and can r
 read-only access to a directory owned by another process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -31,33 +29,27 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, follow
 from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.conversions import Position, Problems, Reports, collecting
-from streamlog.sql.declared.results import with_declared_types
-from streamlog.sql.declared.traits import Traits
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.zone_marks import marking_zones
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, create_text, declared_in
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
-from streamlog.sql.persistent.catalogue.stored_traits import result_traits
 from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.missing_columns import ViewColumns
+from streamlog.sql.result_values import ResultValues
 from streamlog.sql.typedefs import Column, Parameters
 from streamlog.streams.for_sql.programs import Hooks
 from streamlog.streams.for_sql.running import OUTPUT, opened
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.sql.columns.topic_source import TopicSource
+lazy from streamlog.sql.context import Context
+lazy from streamlog.streams.for_sql.running import Engine
 
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.columns.topic_source import TopicSource
-    from streamlog.sql.context import Context
-    from streamlog.streams.for_sql.running import Engine
-
-T = TypeVar("T")
-Update = tuple[bytes | None, Row | None]
+type Update = tuple[bytes | None, Row | None]
 
 NAME: Final = "result"
 """The name of the in-memory application and of its output topic."""
@@ -105,7 +97,7 @@ class Changes(Rows):
             return self._isolated(lambda following: ((None, row) for row in self._rows(following)))
         return self._isolated(self._updates)
 
-    def _isolated(self, items: Callable[[PushConsumers], Iterator[T]]) -> Iterator[T]:
+    def _isolated[T](self, items: Callable[[PushConsumers], Iterator[T]]) -> Iterator[T]:
         # A generator shares its caller's context, in which other statements run between two rows.
         context = copy_context()
         rows = self._collecting(items)
@@ -115,7 +107,7 @@ class Changes(Rows):
         finally:
             context.run(rows.close)
 
-    def _collecting(self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T]:
+    def _collecting[T](self, items: Callable[[PushConsumers], Iterator[T]]) -> Generator[T]:
         following = self._following
         following.status = HEALTHY
         following.nulls = Reports()
@@ -184,26 +176,26 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Parameter
         follows = partial(_computed_rows, context, persistent, views)
     else:
         source, is_table = context.planner.table(text, query.source)
-        traits = context.planner.traits()
-        rewritten = traits.rewritten(query, lambda _: source, parameters)
-        columns, plain = with_rare_fields(
+        types, plain = with_rare_fields(
             text,
             query,
             [source],
-            lambda: follow(text, with_cell_text(rewritten, [source], parameters), source, parameters),
+            lambda: follow(text, with_cell_text(query, [source], parameters), source, parameters),
         )
+        columns = list(types)
+        values = ResultValues(list(types.values()), lambda: source.shows_zones)
 
         def follows(following: PushConsumers) -> Generator[Row]:
             source.read_with(following.consumer, views.check)
             following.nulls.is_strict = not source.is_ksqldb
-            with marking_zones(traits.result.has_times), closing(plain()) as blocks:
+            with closing(plain()) as blocks:
                 for block in blocks:
-                    yield from _rows(columns, block, traits.result)
+                    yield from _rows(columns, values.of(block))
 
-        with suppress(SqlError):  # A result that cannot be stored, such as an INTERVAL, is only appended.
+        with suppress(SqlError):  # A result that cannot be stored is only appended.
             persistent = _validated(context, text, query, parameters) if is_table else None
 
-    def started(items: Callable[[PushConsumers], Generator[T]], following: PushConsumers) -> Iterator[T]:
+    def started[T](items: Callable[[PushConsumers], Generator[T]], following: PushConsumers) -> Iterator[T]:
         if not is_read_only:
             context.workers.ensure_running(context.queries_behind(names))
         return _counted(items(following), query.offset, query.limit)
@@ -272,7 +264,6 @@ def _computed(
     """Run the query's application on an in-memory copy of the input and yield its results."""
     target = _target(persistent)
     names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]
-    traits = result_traits(persistent.found)
     uses_offsets = "rowoffset" in names
     with (
         open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX) as memory,
@@ -306,7 +297,7 @@ def _computed(
                 if uses_offsets and copying.has_other_offsets():
                     raise SqlError(OTHER_OFFSETS)
                 copying.delete_copies()
-                for key, row in _results(reading, results, persistent.names, traits):
+                for key, row in _results(reading, results, persistent.names):
                     if row is None:
                         yielded.discard(key)
                     elif key in yielded:
@@ -316,20 +307,19 @@ def _computed(
                     yield key, row
 
 
-def _results(reading: Consumer, results: TopicSource, names: list[str], traits: Traits) -> Iterator[Update]:
+def _results(reading: Consumer, results: TopicSource, names: list[str]) -> Iterator[Update]:
     """Yield the available results with their keys. The row is None for a deleted group or row."""
+    values = ResultValues([results.columns[name] for name in names], lambda: results.shows_zones)
     while parts := reading.poll_columns(0.0):
         for part in parts:
-            with marking_zones(traits.has_times):
-                block = results.block(part, names)
-            rows = _rows(names, [block[name] for name in names], traits)
+            block = results.block(part, names)
+            rows = _rows(names, values.of([block[name] for name in names]))
             for key, value, row in zip(part.keys or (), part.values or (), rows, strict=True):
                 yield key, None if value is None else row
 
 
-def _rows(names: list[str], columns: list[Column], traits: Traits) -> Iterator[Row]:
-    typed = with_declared_types(names, columns, traits) if traits else columns
-    return (Row(names, values) for values in zip(*typed, strict=True))
+def _rows(names: list[str], columns: list[Column]) -> Iterator[Row]:
+    return (Row(names, values) for values in zip(*columns, strict=True))
 
 
 def _run(engine: Engine, following: PushConsumers) -> None:

@@ -4,11 +4,9 @@ The members of the group are the processes that run it, and its committed offset
 requires joining the group, write access, or the functions that the query calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cancellation import check_cancelled
@@ -16,12 +14,11 @@ from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.for_sql.running import REBUILD_SUFFIX, claimant, high_watermarks
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.client.groups.consumer_group import GroupMember
+from streamlog.streams.for_sql.running import high_watermarks
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.groups.consumer_group import GroupMember
+lazy from streamlog.streams.for_sql.running import REBUILD_SUFFIX, claimant
 
 PAUSE_MS_MAX: Final = 100
 PROBE_SECONDS: Final = 0.005

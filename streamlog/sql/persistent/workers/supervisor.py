@@ -7,10 +7,8 @@ or terminates the query, the supervisor stops the worker and starts one for the 
 A query that fails writes nothing from the failed batch. It is restarted by RESUME or by a SELECT.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,17 +20,15 @@ from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.planner import query_of, sources_of
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
-from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
-from streamlog.streams.for_sql.running import claimant, give_back, name_in_use, try_claim
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.runtime import Waiter
-    from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
-    from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
-    from streamlog.sql.persistent.workers.query_group import QueryGroup
-    from streamlog.streams.for_sql.programs import Streams
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.runtime import Waiter
+lazy from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+lazy from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
+lazy from streamlog.sql.persistent.workers.query_group import QueryGroup
+lazy from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
+lazy from streamlog.streams.for_sql.programs import Streams
+lazy from streamlog.streams.for_sql.running import claimant, give_back, name_in_use, try_claim
 
 SLEEP_MS: Final = 500
 """Python handles a signal that arrives just before a wait only when that wait ends."""

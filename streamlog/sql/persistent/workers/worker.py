@@ -5,11 +5,9 @@ changes the query's entry and then finds the consumer group empty therefore know
 another result of the old revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,15 +25,13 @@ from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.streams.for_sql.deployment import ACCEPT, REBUILD, repartition_topic
 from streamlog.streams.for_sql.programs import Hooks
 from streamlog.streams.for_sql.running import give_back, opened, release_results, step, widen_repartition
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.runtime import Task, Waiter
-    from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
-    from streamlog.streams.for_sql.deployment import Plan
-    from streamlog.streams.for_sql.programs import Links
-    from streamlog.streams.for_sql.running import Engine
+lazy from streamlog.columns import Columns
+lazy from streamlog.runtime import Task, Waiter
+lazy from streamlog.sql.context import Context
+lazy from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+lazy from streamlog.streams.for_sql.deployment import Plan
+lazy from streamlog.streams.for_sql.programs import Links
+lazy from streamlog.streams.for_sql.running import Engine
 
 SLEEP_SECONDS: Final = 60.0
 """The poll timeout of an idle worker, which is woken explicitly."""
@@ -61,6 +57,7 @@ class QueryHooks(Hooks):
     orders_tables = decodes_used_columns = rebuilds_whole = owns_outputs = converts_streams_to_tables = True
     compares_step_functions = names_aggregates = keeps_from_window_end = False
     has_independent_aggregates = False  # MIN and MAX affect the states of the others.
+    has_empty_totals = True
     rename_advice = "give the new query another name"
     current_rows_advice = "create a table that joins (SELECT * FROM name)"
     reset_advice: str = (
@@ -132,6 +129,11 @@ class QueryWorker(QueryHooks):
     @property
     def is_running(self) -> bool:
         return not self.has_exited
+
+    @property
+    def is_caller(self) -> bool:
+        """Whether the calling thread runs the query, as in a user-defined function. It must not wait for the query."""
+        return self._thread == self._runtime.caller()
 
     @property
     def has_all_stores(self) -> bool:
@@ -273,7 +275,7 @@ class QueryWorker(QueryHooks):
         A batch that is held up by a slow user-defined function is abandoned before the function's next call.
         """
         waiter, waited_ms = self._runtime.waiter(), 0
-        while not self.has_exited and self._thread != self._runtime.caller():
+        while not self.has_exited and not self.is_caller:
             self.stop()  # The engine may not have existed when it was first stopped.
             self._asking[waiter] = None
             if not self.has_exited and not waiter.wait(CHECK_MS):

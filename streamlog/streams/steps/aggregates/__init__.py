@@ -11,7 +11,6 @@ Invariants:
 """
 
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials, halves
-from streamlog.streams.steps.aggregates.composite import Aggregates
 from streamlog.streams.steps.aggregates.functions import (
     aggregate_with,
     average,
@@ -27,6 +26,7 @@ from streamlog.streams.steps.aggregates.functions import (
     reduce,
     sum_,
 )
+lazy from streamlog.streams.steps.aggregates.composite import Aggregates
 
 __all__ = [
     "Aggregate",

@@ -1,7 +1,5 @@
 """The interface of an aggregate function. The package's docstring defines partials and states."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from copy import copy
@@ -11,9 +9,9 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.group_reduce import LISTS, reduce_groups
-from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
+lazy from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 
-Partials = dict[Any, Partial]
+type Partials = dict[Any, Partial]
 
 
 class Aggregate:

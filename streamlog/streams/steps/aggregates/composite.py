@@ -3,11 +3,9 @@
 Operations on many groups take partials as columns, with one column for each aggregate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,11 +27,9 @@ from streamlog.streams.steps.aggregates.functions import (
 )
 from streamlog.streams.steps.aggregates.members import Members, OfMembers
 from streamlog.values.foreign_types import encode_hook
+lazy from streamlog.record import TopicPartition
 
-if TYPE_CHECKING:
-    from streamlog.record import TopicPartition
-
-Columns = list[list[Value]]
+type Columns = list[list[Value]]
 _NAMES: Final = (
     *("count", "sum_", "min_", "max_", "average", "first", "last", "collect", "reduce", "aggregate_with"),
     *("count_distinct", "min_by", "max_by"),

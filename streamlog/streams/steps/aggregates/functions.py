@@ -1,33 +1,32 @@
 """The built-in aggregates, and the functions that create them."""
 
-from __future__ import annotations
-
 import functools
 import operator
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import date, time, timedelta
+from datetime import time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
 from typing import Any
 from uuid import UUID
 
 import msgspec
 
+from streamlog.dates import date
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.arguments import described
-from streamlog.streams.rows.async_calls import blocking
-from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import Selector, col, paired
 from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, reduce_groups
 from streamlog.streams.rows.number_column import ComparedColumn, NumberColumn
 from streamlog.streams.rows.signatures import check_signature
-from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
-from streamlog.streams.steps.aggregates.incomparable import SAMPLE_VALUES, ValueSample
-from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
-from streamlog.streams.steps.aggregates.sorted_values import SortedValues
-from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT
+lazy from streamlog.streams.rows.arguments import described
+lazy from streamlog.streams.rows.async_calls import blocking
+lazy from streamlog.streams.rows.copies import copied
+lazy from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
+lazy from streamlog.streams.steps.aggregates.incomparable import SAMPLE_VALUES, ValueSample
+lazy from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
+lazy from streamlog.streams.steps.aggregates.sorted_values import SortedValues
+lazy from streamlog.values.identity import identity
 
 
 def _same_types(first: Value, other: Value) -> tuple[Value, Value]:

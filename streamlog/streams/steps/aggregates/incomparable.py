@@ -4,8 +4,6 @@ A key's first value is stored without a comparison. If it is bad, such as "n/a" 
 under an error policy that skips records, which would otherwise skip all later ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

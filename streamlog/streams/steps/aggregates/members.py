@@ -13,11 +13,10 @@ Over a stream, distinct counts share a section, because they often differ only i
 has one bit for each of them that has seen its value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from hashlib import sha256
 
 from streamlog._native import speedups
 from streamlog.streams.rows.csv_cells import retyped
@@ -27,10 +26,8 @@ from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
 from streamlog.streams.tasks.store import MEMBER_MARK
 from streamlog.values.identity import Identify, identity
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.expressions import ColumnFunction
-    from streamlog.streams.tasks.store import Store
+lazy from streamlog.streams.rows.expressions import ColumnFunction
+lazy from streamlog.streams.tasks.store import Store
 
 IDENTITY_BYTES_MAX: Final = 64
 """A longer identity is replaced by its SHA-256 digest."""
@@ -161,8 +158,6 @@ def _shortened(identify: Identify, value: Value) -> bytes:
     found = identify(value)
     if len(found) <= IDENTITY_BYTES_MAX:
         return found
-    from hashlib import sha256
-
     return b"\xff" + sha256(found).digest()
 
 

@@ -1,7 +1,5 @@
 """Prepare partials for a repartition topic, whose records are MessagePack, so that they keep their types."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

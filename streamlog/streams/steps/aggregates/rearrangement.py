@@ -1,7 +1,5 @@
 """Convert states and partials between two versions of a step whose aggregates differ."""
 
-from __future__ import annotations
-
 import msgspec
 
 from streamlog.streams.rows.typedefs import AggregateState

@@ -1,18 +1,14 @@
 """The types of an aggregation's results, as far as they follow from the class of its input."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.declared_formats import encoding_of
 from streamlog.streams.rows.expressions import ColumnFunction, Expression, fields_in
 from streamlog.values.descriptions import Encoding
 from streamlog.values.shapes import ANY, Field, TypeShape
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.formats import Format
-    from streamlog.streams.steps.aggregates.base import Aggregate
-    from streamlog.streams.steps.aggregates.composite import Aggregates
+lazy from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.steps.aggregates.base import Aggregate
+lazy from streamlog.streams.steps.aggregates.composite import Aggregates
 
 _COUNTS: Final = ("count", "count_distinct")
 _SUMS: Final = ("sum_", "average")

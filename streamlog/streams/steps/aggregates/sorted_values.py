@@ -1,7 +1,5 @@
 """A sorted multiset, from which aggregates such as the minimum are read after rows have been retracted."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain
@@ -11,7 +9,7 @@ from typing import Any, Final
 from streamlog.streams.rows.typedefs import Value
 
 BLOCK_ITEMS: Final = 512
-Rank = tuple[Any, ...]
+type Rank = tuple[Any, ...]
 """A sort key. Items with equal ranks are interchangeable."""
 _last: Final = itemgetter(-1)
 

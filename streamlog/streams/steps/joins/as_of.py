@@ -1,22 +1,18 @@
 """Look up the rows of a table as they were at any position in the current batch."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.steps.typedefs import AnyTable
 from streamlog.streams.tasks.store import WINDOW_MARK
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.tasks.task import Task
-
-Version = tuple[int, Value, Value, int]
+type Version = tuple[int, Value, Value, int]
 """A change of a row: its position in the batch, the old value, the new value and the timestamp."""
 _position: Final = itemgetter(0)
 

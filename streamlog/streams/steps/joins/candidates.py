@@ -1,7 +1,5 @@
 """Find the candidate pairs of a join. The loop for stream-stream joins uses the C extension if it is available."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, Protocol
@@ -27,7 +25,7 @@ class RowSearch(Protocol):
         """Yield for each row of the other side the items that it may match, in the order in which they were added."""
 
 
-NewSearch = Callable[[int], RowSearch]
+type NewSearch = Callable[[int], RowSearch]
 """A function that creates an empty index for the left side, 0, or the right side, 1."""
 
 
@@ -51,7 +49,7 @@ class CandidateRule(NamedTuple):
     late_ms: int
 
 
-Found = tuple[int, int, list[int], list[BufferedRecord], list[int]]
+type Found = tuple[int, int, list[int], list[BufferedRecord], list[int]]
 
 
 def join_candidates(

@@ -7,11 +7,9 @@ result when a match arrives.
 A batch's left changes are joined with the old right rows, and then its right changes with the new left rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress, islice, product
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.streams.rows.batch import RowBatch
@@ -22,15 +20,13 @@ from streamlog.streams.steps.joins.candidates import SCANNED_ROWS_MAX, NewSearch
 from streamlog.streams.steps.joins.table_join import ValueJoiner
 from streamlog.streams.steps.key_by import composite_key
 from streamlog.streams.steps.keyed_state import Updates, add_step
-
-if TYPE_CHECKING:
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.tasks.task import Task
 
 PAIRS_MAX: Final = 10_000
 """The number of pairs whose condition is tested at a time."""
-Pair = tuple[Value, Value]
+type Pair = tuple[Value, Value]
 """The left and the right row of a result. One of them is None for an unmatched row."""
-Pairs = Iterator[tuple[GroupRow, GroupRow]]
+type Pairs = Iterator[tuple[GroupRow, GroupRow]]
 """Changed rows, each with a stored row of the other side."""
 
 

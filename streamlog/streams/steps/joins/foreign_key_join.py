@@ -14,12 +14,10 @@ A result has the later timestamp of its two rows.
 Sources: KIP-213, which compares hashes instead of versions; KIP-962.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import repeat
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -45,14 +43,12 @@ from streamlog.streams.steps.joins.join_keys import KeyEncoder, guard
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.typedefs import AnyTable
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.tasks.task import Task
-
-Output = list[tuple["bytes | None", Value, int, int]]
+type Output = list[tuple["bytes | None", Value, int, int]]
 """The key, value, timestamp and position in the batch of each row."""
-PreparedRequest = tuple[tuple[Any, int, Value, bool], "bytes | None", Value, int]
+type PreparedRequest = tuple[tuple[Any, int, Value, bool], "bytes | None", Value, int]
 """A subscription message, its encoded left value, and the right value and its timestamp, or None and -1."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode

@@ -4,11 +4,9 @@ They are updated between batches, independently of event time. A record is joine
 the start of the batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
@@ -28,13 +26,11 @@ from streamlog.streams.steps.missing_keys import NO_ROW_KEY, check_has_keys, has
 from streamlog.streams.steps.typedefs import AnyStream
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import Store, stored_keys
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.error_policy import Faults
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.error_policy import Faults
+lazy from streamlog.streams.tasks.task import Task
 
 
 class GlobalTable:

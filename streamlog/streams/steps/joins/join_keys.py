@@ -8,12 +8,10 @@
 In every case, the first keys of both sides of a join are checked for spellings that can never be equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import combinations, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.client.serde import OrderedKeySerde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
@@ -21,14 +19,15 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
 from streamlog.streams.rows.typedefs import Value
+from streamlog.streams.steps.equal_keys import with_equal_keys
 from streamlog.streams.steps.missing_keys import has_computed_keys, keyed_rows
 from streamlog.streams.steps.typedefs import StreamOrTable
 from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
+from streamlog.values.equal_keys import Identities
 from streamlog.values.keys import spelling_of, written_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.schemas.frames import KEY_HEADER, without_header
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.tasks.task import Task
 
 _UNFIT: Final = (SerializationError, DeserializationError, TypeError, ValueError, OverflowError)
 
@@ -78,6 +77,10 @@ def aligned(left: Any, right: Any) -> tuple[Any, Any]:
     encodings = _encoding(left.key_format), _encoding(right.key_format)
     if any(getattr(side, "windows", None) for side in (left, right)):
         return left, right
+    if encodings == ("plain", "plain") and (
+        identify := left.key_format.identify or right.key_format.identify
+    ):
+        return _respelled(left, identify), _respelled(right, identify)
     if set(encodings) == {"plain", "msgpack"} and left.key_format.name != right.key_format.name:
         converts_left = encodings[0] == "msgpack"  # the plain form does not tell 7 from "7"
     else:
@@ -85,6 +88,14 @@ def aligned(left: Any, right: Any) -> tuple[Any, Any]:
     if converts_left:
         return in_format(left, right.key_format), right
     return left, in_format(right, left.key_format)
+
+
+def _respelled(side: Any, identify: Identities) -> Any:
+    """Return a stream or table with the spelling of keys that `equal_keys` has given the other side."""
+    if side.key_format.identify is not None:
+        return side
+    stream = with_equal_keys(side.program.stream(side.node, side.key_format, side.value_format), identify)
+    return stream if side.kind == "stream" else stream.to_table()
 
 
 def merged_format(formats: list[Format]) -> Format:
@@ -136,8 +147,6 @@ def with_new_keys(rows: RowBatch, keys: list[bytes | None], old_format: Format) 
     """Replace the keys of rows, and remove the headers that have the schema ids of the old keys."""
     rows = rows.with_keys(keys)
     if rows.headers and uses_registry(old_format):
-        from streamlog.schemas.frames import KEY_HEADER, without_header
-
         rows.headers = [without_header(own, KEY_HEADER) for own in rows.headers]
     return rows
 

@@ -1,27 +1,23 @@
 """The knowledge about a stream-table join's topics that all its tasks in one process share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
-from streamlog.client.declarations.descriptions import descriptions_of
+from streamlog.client.declarations.descriptions import descriptions_of, first_import_of
 from streamlog.client.reading.compacted_offsets import GapFinder
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import RepartitionNode, reached
 from streamlog.streams.steps.joins.rereading import RepeatedSteps, Rereader
 from streamlog.streams.steps.joins.table_history import TableHistory
 from streamlog.streams.steps.joins.timed_lookups import GONE, NO_ROW
-
-if TYPE_CHECKING:
-    from streamlog.columns import Columns
-    from streamlog.streams.rows.time_analysis import Timing
-    from streamlog.streams.rows.topology import StoreSpec
-    from streamlog.streams.rows.typedefs import Value
-    from streamlog.streams.steps.joins.lookup_node import LookupNode
-    from streamlog.streams.tasks.replaced_rows import ReplacedRows
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.columns import Columns
+lazy from streamlog.streams.rows.time_analysis import Timing
+lazy from streamlog.streams.rows.topology import StoreSpec
+lazy from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.steps.joins.lookup_node import LookupNode
+lazy from streamlog.streams.tasks.replaced_rows import ReplacedRows
+lazy from streamlog.streams.tasks.task import Task
 
 
 class LookupContext:
@@ -32,6 +28,7 @@ class LookupContext:
         tasks: The tasks that have opened the join, by partition.
         stores: The replaced rows of each task, if the join keeps them.
         gap_ms: The time before which compaction has removed versions that had not been read, or -1.
+        imported_ms: The end of the table's first import, at which all earlier records look rows up, or -1.
         has_written_times: Whether the records have an event time, and the rows have the time of their writing.
         dated_moves: The repartition steps that must therefore pass on when each record was written.
         has_waiting_records: Whether records of the stream remain after the current batch.
@@ -54,7 +51,7 @@ class LookupContext:
         self.tasks: dict[int, Task] = {}
         self._is_adopted = False
         self.stores: dict[int, ReplacedRows] = {}
-        self.gap_ms = -1
+        self.gap_ms = self.imported_ms = -1
         self.has_waiting_records = False
         self.has_written_times = not timing.lineages[join.parents[1]].topics.isdisjoint(timing.replayed)
         self._task_topics = timing.readers[min(timing.lineages[join].topics)].sources
@@ -82,6 +79,9 @@ class LookupContext:
         ]
         if not any(committed[tp] for tp in self._partitions):
             self.gap_ms = max([self.gap_ms, *self._lost_versions])
+        imports = (first_import_of(self._cluster, str(topic)) for topic in self._sources)
+        if self.join.backdates_imports:
+            self.imported_ms = max((first.until_ms for first in imports if first), default=-1)
         self._finders = {tp: GapFinder(self._cluster, tp, committed[tp]) for tp in self._partitions}
         for tp in self._partitions:
             if tp not in assigned:  # another process repartitions these rows, and cannot pass their gaps on

@@ -1,10 +1,8 @@
 """The node of a stream-table join, and what its steps reveal about the origin of the table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from streamlog.streams.rows.topology import (
     Node,
@@ -16,10 +14,8 @@ from streamlog.streams.rows.topology import (
 )
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.replaced_rows import KEEP_MS, STORE_PREFIX, ReplacedRows
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.rows.formats import Format
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.rows.formats import Format
 
 STORING: Final = ("table", "to_table", "kept")
 """The kinds of steps that store the latest value of each key, and pass their rows on."""
@@ -42,7 +38,7 @@ class LookupRule(NamedTuple):
     lost_versions: Callable[[], set[int]] | None = None
 
 
-DEFAULT_RULE: Final = LookupRule()
+DEFAULT_RULE: Final[LookupRule] = LookupRule()
 
 
 class LookupNode(Node):
@@ -114,6 +110,11 @@ class LookupNode(Node):
     def is_explicit(self) -> bool:
         """Whether the program asks for the row of each record's time, so that no row applies before its own."""
         return self.rule.is_explicit or True in self._choices
+
+    @property
+    def backdates_imports(self) -> bool:
+        """Whether the rows of its table's first import apply to all earlier times. Rows with an event time do not."""
+        return True not in self._choices and not any(node.time_rule for node in self.table_sources)
 
     @property
     def replaced_rows(self) -> StoreSpec | None:

@@ -7,14 +7,8 @@ Compaction removes the oldest versions of a key first, so `a` has lost none. A r
 may have had its row in the gap. So may a record of any other key, once the tombstone of that row can have expired.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from streamlog.streams.tasks.stream_time import UNLIMITED
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.rows.batch import RowBatch
 
 
 class TableGap:

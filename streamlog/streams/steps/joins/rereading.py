@@ -1,11 +1,9 @@
 """Read an input of a join a second time, and turn its records into rows without affecting the application."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import Context
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from streamlog.client.consuming.consumer import keep_resent_copies
 from streamlog.client.groups.resent_copies import columns_for
@@ -18,11 +16,9 @@ from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.topology import Node, SourceNode, handed_on, upstream_of
 from streamlog.streams.steps.joins.lookup_node import STORING, LookupNode
 from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
-
-if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.client.cluster.cluster import Cluster
+lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.streams.tasks.task import Task
 
 FETCH_WAIT_MS: Final = 50
 """On Kafka, a seek waits for the pending fetch."""

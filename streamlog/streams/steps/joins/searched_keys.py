@@ -1,11 +1,9 @@
 """Find the candidates of a stream-stream join through an index, for keys with many records on both sides."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import compress, repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from streamlog.streams.steps.joins.candidates import (
     SCANNED_ROWS_MAX,
@@ -15,9 +13,7 @@ from streamlog.streams.steps.joins.candidates import (
     join_candidates,
 )
 from streamlog.streams.tasks.join_buffer import BufferedRecord, JoinBuffer, timestamp_of
-
-if TYPE_CHECKING:
-    from streamlog.streams.steps.joins.stream_join import JoinBatch
+lazy from streamlog.streams.steps.joins.stream_join import JoinBatch
 
 
 class SearchedKeys:

@@ -22,13 +22,11 @@ Invariant: apart from that, the output depends only on the order of the records,
 Source: Kafka KStreamKStreamJoin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import compress, filterfalse
 from operator import itemgetter, not_
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
@@ -54,18 +52,16 @@ from streamlog.streams.tasks.join_buffer import (
     keys_in,
     timestamp_of,
 )
-
-if TYPE_CHECKING:
-    from streamlog.streams.builder import ProgramBuilder
-    from streamlog.streams.tasks.task import Task
+lazy from streamlog.streams.builder import ProgramBuilder
+lazy from streamlog.streams.tasks.task import Task
 
 CHUNK_RECORDS: Final = 1_000
 DEFAULT_DELAY_MS: Final = 60_000
 PAIRS_MAX: Final = 2_000
 """The number of candidate pairs whose condition is tested at a time."""
-Added = tuple[int, list[bytes], list[BufferedRecord], list[int]]
+type Added = tuple[int, list[bytes], list[BufferedRecord], list[int]]
 """The arguments of `JoinBuffer.keep`."""
-Result = tuple[bytes | None, Value, Value, int, int, Headers]
+type Result = tuple[bytes | None, Value, Value, int, int, Headers]
 """The key, left value, right value, timestamp, position in the batch and headers of a result."""
 
 

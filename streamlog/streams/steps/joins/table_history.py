@@ -3,11 +3,9 @@
 It is loaded when the first such lookup occurs, and is stored nowhere.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from streamlog.client.reading.compacted_offsets import GapFinder
 from streamlog.client.services.derived_topics import readable_config
@@ -16,10 +14,8 @@ from streamlog.record import TopicPartition
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.joins.missing_versions import TableGap
 from streamlog.streams.steps.joins.rereading import RepeatedSteps, Rereader
-
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.steps.joins.lookup_node import LookupNode
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.steps.joins.lookup_node import LookupNode
 
 RELOAD_RECORDS_MIN: Final = 10_000
 _timestamp: Final = attrgetter("timestamp")

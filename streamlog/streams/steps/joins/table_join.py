@@ -12,13 +12,11 @@ If one input record both changes a table and is joined with it as a stream, the 
 Source: Kafka KStreamKTableJoinProcessor, KTableKTableInnerJoin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import compress, starmap
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -40,13 +38,11 @@ from streamlog.streams.steps.joins.timed_lookups import TimedLookups
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.typedefs import AnyStream, AnyTable
+lazy from streamlog.streams.steps.joins.lookup_context import LookupContext
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.tasks.task import Task
-
-Joiner = Callable[[Value, Value], Value]
-KeyTest = Callable[[bytes], bool]
+type Joiner = Callable[[Value, Value], Value]
+type KeyTest = Callable[[bytes], bool]
 
 _UNMATCHED_RIGHT: Final = b"\xff"
 """The suffix that keeps the result of a right row apart from that of a left row with the same key."""

@@ -6,30 +6,28 @@ A record is usually newer than the row that it finds at its position in the batc
  2. If that store may lack it, the table's topic may still have it (`table_history.py`).
  3. If compaction may have removed it there, the record fails.
  4. Otherwise the record precedes its key's first row, and sees that key as of when the record was written.
-"""
 
-from __future__ import annotations
+The rows of a table's first import existed before it, so a record that was written earlier has the time of its end.
+"""
 
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import format_time
 from streamlog.streams.tasks.replaced_rows import ReplacedRows
 from streamlog.streams.tasks.written_times import written_times_at
+lazy from streamlog.streams.rows.batch import RowBatch
+lazy from streamlog.streams.rows.typedefs import Value
+lazy from streamlog.streams.steps.joins.as_of import AsOf
+lazy from streamlog.streams.steps.joins.lookup_context import LookupContext
+lazy from streamlog.streams.tasks.task import Task
 
-if TYPE_CHECKING:
-    from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.rows.typedefs import Value
-    from streamlog.streams.steps.joins.as_of import AsOf
-    from streamlog.streams.steps.joins.lookup_context import LookupContext
-    from streamlog.streams.tasks.task import Task
-
-GONE: Final = object()
+GONE = sentinel("GONE")
 """In place of a row that compaction may have removed."""
-NO_ROW: Final = object()
+NO_ROW = sentinel("NO_ROW")
 """In place of a row, if a key is not known to have had one by some time."""
 _time: Final = itemgetter(0)
 
@@ -63,6 +61,8 @@ class TimedLookups:
         """Replace the rows that records have found at their positions, and apply the error policy."""
         compute = self._join.rule.times
         times: Sequence[Any] = rows.timestamps if compute is None else compute(rows.keys, rows.shown)
+        if (compute or min(times) < self._context.imported_ms) and self._context.imported_ms >= 0:
+            times = self._from_first_import(rows, times)
         if (old := self._old) is not None and self._context.has_waiting_records:
             old.due_ms = max(old.due_ms, min(rows.timestamps))
         newest_ms = max(self._unread_ms[1], -1 if old is None else old.summary.newest_ms)
@@ -74,11 +74,23 @@ class TimedLookups:
         if not any(value is GONE for value in found):
             return rows, found
         self._task.faults.note_lookups(self._join, [None])  # a rebuild must not replace its results with none
+        self._task.faults.has_missing_versions = True
         for position, time_ms, value in zip(rows.order, times, found, strict=True):
             if value is GONE:
                 self._task.judge(position, self._missing_version(time_ms), self._join)
         is_kept = [value is not GONE for value in found]
         return rows.where(is_kept), [value for value in found if value is not GONE]
+
+    def _from_first_import(self, rows: RowBatch, times: Sequence[int | None]) -> list[int | None]:
+        """Move the times of the records that were written before the table's first import to its end."""
+        imported_ms = self._context.imported_ms
+        written = (
+            written_times_at(self._task, rows.order) if self._context.has_written_times else rows.timestamps
+        )
+        return [
+            time_ms if time_ms is None or written_ms > imported_ms else max(time_ms, imported_ms)
+            for time_ms, written_ms in zip(times, written, strict=True)
+        ]
 
     def _correct(
         self, rows: RowBatch, times: Sequence[int | None], found: list[Value], changes: RowBatch | None

@@ -72,6 +72,26 @@ def isolated_group_coordinator_keeps_its_members(cluster):
     yield "committed after the split", topic.reader().committed()
 
 
+@scenario()
+def offset_commit_waits_at_an_isolated_coordinator(cluster):
+    isolated = cluster.coordinator(GROUPS)
+    topic = cluster.topic(*others(isolated))
+    # With these defaults of librdkafka, the member does not happen to hear of the election from another broker.
+    member = topic.member(coordinator_query_interval_ms=600_000, topic_metadata_refresh_interval_ms=300_000)
+    yield "records", member.up_to("a")
+    yield "first commit", member.commit(0)
+    cluster.isolate(isolated)
+    results = cluster.brokers.in_background(lambda: member.commit(1))
+
+    def result():
+        return results[0] if results else None
+
+    yield "commit after the election", cluster.brokers.within(2, result) or "pending"
+    cluster.heal(isolated)
+    yield "commit after the split", cluster.brokers.until(result, "the commit returns")
+    yield "committed", topic.reader().committed()
+
+
 @scenario(needs_protocol=True)
 def isolated_transaction_coordinator_holds_a_commit(cluster):
     isolated = cluster.coordinator(TRANSACTIONS)

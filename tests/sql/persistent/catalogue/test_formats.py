@@ -1,8 +1,6 @@
 """Keys and values in the forms that Kafka Connect and ksqlDB write, and the WITH properties that select them."""
 
-from __future__ import annotations
-
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from struct import pack
 
@@ -33,7 +31,10 @@ TIMES = (date(2026, 1, 1), time(9, 30), datetime(2026, 1, 1, 9, 30))
 def test_dates_and_times_are_read_in_each_form(cluster, format, value):
     cluster.sql(f"CREATE STREAM t (k DATE KEY, d DATE, t TIME, s TIMESTAMP) WITH (value_format='{format}')")
     write(cluster, "t", ("20454", value))
-    assert both_ways(cluster, "SELECT d, t, s, k + 0 AS k2 FROM t") == [(*TIMES, TIMES[0])]
+    day, clock, moment = TIMES
+    clock = clock.replace(tzinfo=UTC) if "+01:00" in value or "Z" in value else clock
+    moment = moment.replace(tzinfo=UTC) if "+01:00" in value else moment
+    assert both_ways(cluster, "SELECT d, t, s, k + 0 AS k2 FROM t") == [(day, clock, moment, day)]
 
 
 def test_nested_and_inserted_dates_are_days(cluster):

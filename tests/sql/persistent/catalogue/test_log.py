@@ -1,7 +1,5 @@
 """Conditional writes to the catalogue topic, and reading it after compaction."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,7 @@
 """Persistent queries over types that JSON lacks agree with pull queries, also after a restart."""
 
 from collections.abc import Iterator
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 
@@ -82,10 +82,11 @@ def test_decimals_are_retracted_from_table_aggregates(cluster: Cluster) -> None:
     assert rows == [("Oulu", Decimal("10000.19"), 5000.095), ("Pori", Decimal("0.10"), 0.1)]
 
 
-def test_interval_cannot_be_stored(cluster: Cluster) -> None:
+def test_interval_can_be_stored(cluster: Cluster) -> None:
     cluster.sql("CREATE STREAM calls (id STRING, begin TIMESTAMP, finish TIMESTAMP)")
-    with pytest.raises(SqlError, match=r"an INTERVAL cannot be stored; use EXTRACT\(EPOCH FROM"):
-        cluster.sql("CREATE STREAM spans AS SELECT finish - begin AS took FROM calls")
+    cluster.sql("CREATE STREAM spans AS SELECT finish - begin AS took FROM calls")
+    cluster.sql("INSERT INTO calls VALUES ('a', '2026-01-05 10:00:00', '2026-01-05 10:01:40')")
+    assert [row.took for row in cluster.sql("SELECT took FROM spans")] == [timedelta(seconds=100)]
 
 
 def test_bytes_in_keys_of_several_columns(cluster: Cluster) -> None:

@@ -1,7 +1,5 @@
 """Aggregates over changing tables match DuckDB, and stored distinct counts of earlier releases continue."""
 
-from __future__ import annotations
-
 import random
 from datetime import date
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Rows that are stored without a check have their declared types, whatever the input was."""
 
-from __future__ import annotations
-
 import json
 
 import streamlog
@@ -22,7 +20,7 @@ def joined():
                 producer.send("orders", json.dumps(order).encode(), b"%d" % number, timestamp=2 * number + 1)
         cluster.sql(
             "CREATE TABLE orders (id BIGINT PRIMARY KEY, owner BIGINT, n BIGINT, s STRING, b BOOLEAN) "
-            "WITH (value_format='JSON')"
+            "WITH (kafka_topic='orders', value_format='JSON')"
         )
         cluster.sql("CREATE TABLE users (id BIGINT PRIMARY KEY, version INTEGER)")
         cluster.sql(

@@ -1,7 +1,5 @@
 """Undeclared columns in persistent queries, whose types are known only as records arrive."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -35,8 +35,9 @@ def cluster():
 
 
 def start(cluster, options=""):
-    columns = COLUMNS.format(options)
+    columns = COLUMNS.format(f", kafka_topic='orders'{options}")
     cluster.sql(f"CREATE STREAM orders {columns}; INSERT INTO orders {ROWS}")
+    columns = COLUMNS.format(f", kafka_topic='rows'{options}")
     cluster.sql(f"CREATE TABLE rows {columns.replace('KEY', 'PRIMARY KEY')}; INSERT INTO rows {ROWS}")
     return cluster.sql
 

@@ -1,7 +1,5 @@
 """Processing time, NULL keys in the results of nested queries, and the ways in which Flink users write queries."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """GROUP BY in nested continuous queries gives the results of the same pull query."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Subqueries, window table functions and general joins in persistent and push queries."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from datetime import datetime, timedelta

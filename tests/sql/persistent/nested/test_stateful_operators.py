@@ -1,7 +1,5 @@
 """Rankings, window functions and general joins match DuckDB, however their input is batched and partitioned."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import contextmanager

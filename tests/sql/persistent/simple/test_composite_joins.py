@@ -1,7 +1,5 @@
 """Persistent joins with a table whose primary key has several columns."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """A persistent query that joins a table with itself gives the rows of the pull query."""
 
-from __future__ import annotations
-
 import pytest
 
 import streamlog

@@ -1,7 +1,5 @@
 """An earlier rule is reported only for the queries that it can have affected. `tests/promises` runs their archives."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 
@@ -12,12 +10,13 @@ from streamlog.sql.persistent.upgrade.earlier_rules import with_earlier_rules
 @pytest.mark.parametrize(
     ("result", "version", "expected"),
     [
-        ("SUM(weight)", 2, "did not recover from a NaN"),
-        ("SUM(weight)", 8, None),
-        ("SUM(n)", 2, None),
-        ("MAX(ROUND(weight, 2))", 9, "ROUND took"),
-        ("MAX(ROUND(weight, 2))", 10, None),
-        ("COUNT(*)", 1, None),
+        ("SUM(weight)", 2, ["did not recover from a NaN"]),
+        ("SUM(weight)", 8, []),
+        ("SUM(n)", 2, []),
+        ("MAX(ROUND(weight, 2))", 9, ["ROUND took", "ROUND takes"]),
+        ("MAX(ROUND(weight, 2))", 11, ["ROUND takes"]),
+        ("MAX(ROUND(weight, 2))", 12, []),
+        ("COUNT(*)", 1, []),
     ],
 )
 def test_rule_depends_on_the_version_and_on_what_the_query_uses(result, version, expected):
@@ -27,4 +26,4 @@ def test_rule_depends_on_the_version_and_on_what_the_query_uses(result, version,
         context = cluster.sql._context
         entry = replace(context.catalogue.find("totals"), semantics_version=version)
         rules = with_earlier_rules(context, entry).earlier_rules
-    assert [expected in rule for rule in rules] == [True] if expected else rules == []
+    assert all(part in rule for part, rule in zip(expected, rules, strict=True))

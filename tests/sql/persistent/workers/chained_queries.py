@@ -1,7 +1,5 @@
 """Queries that merge and count clicks, and a driver that runs them batch by batch."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """A SELECT reflects all earlier writes, whatever the query's thread was doing at the time."""
 
-from __future__ import annotations
-
 import random
 import sys
 from functools import partial

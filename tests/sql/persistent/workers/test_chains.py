@@ -1,7 +1,5 @@
 """Watermarks pass through the topics between persistent queries."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

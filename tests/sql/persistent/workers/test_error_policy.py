@@ -1,7 +1,5 @@
 """The error policy of persistent and push queries, and the warnings that report it."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest
@@ -125,7 +123,9 @@ def test_invalid_policy_is_rejected(cluster, options, message):
     ["id, CAST(text AS INT) AS n FROM lines", "id, SUM(CAST(text AS INT)) AS n FROM lines GROUP BY id"],
 )
 def test_values_that_become_null_are_counted(cluster, select, is_push):
-    cluster.sql("CREATE OR REPLACE STREAM lines (id INT, text STRING) WITH (value_format='JSON')")
+    cluster.sql(
+        "CREATE OR REPLACE STREAM lines (id INT, text STRING) WITH (kafka_topic='lines', value_format='JSON')"
+    )
     cluster.topic("lines")[0].delete_records(1)
     cluster.sql("INSERT INTO lines VALUES (4, 'forty')")
     if is_push:
@@ -148,7 +148,9 @@ def test_push_query_fails_if_its_offsets_would_differ_from_the_topic(cluster):
 
 
 def test_push_query_skips_records_without_an_event_time_only_as_ksqldb(cluster):
-    cluster.sql("CREATE STREAM timed (id INT, at BIGINT) WITH (timestamp='at', value_format='JSON')")
+    cluster.sql(
+        "CREATE STREAM timed (id INT, at BIGINT) WITH (kafka_topic='timed', timestamp='at', value_format='JSON')"
+    )
     with cluster.producer() as producer:
         producer.send_many("timed", [(None, b'{"id": 1}'), (None, b'{"id": 2, "at": 5}')])
     rows = cluster.sql("SELECT id, COUNT(*) FROM timed WINDOW TUMBLING (SIZE 1 DAY) GROUP BY id EMIT CHANGES")

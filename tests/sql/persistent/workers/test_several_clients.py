@@ -1,7 +1,5 @@
 """Persistent queries on a cluster with several clients: other handles, Kafka clients and readers."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

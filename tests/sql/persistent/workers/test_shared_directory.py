@@ -1,7 +1,5 @@
 """Persistent queries in a directory that several processes share, some of which are killed or forked."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

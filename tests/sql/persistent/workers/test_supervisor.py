@@ -1,7 +1,5 @@
 """The life cycle of persistent queries, including restarts and programs that exit, fork or fail."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

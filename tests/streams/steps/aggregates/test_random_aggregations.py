@@ -1,7 +1,5 @@
 """Seeded random aggregations match plain Python, in every way that a program can run."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The sorted multiset behaves like a sorted list."""
 
-from __future__ import annotations
-
 import random
 
 from streamlog.streams.steps.aggregates import sorted_values

@@ -1,7 +1,5 @@
 """A foreign-key join applies the error policy to single pairs of a batch."""
 
-from __future__ import annotations
-
 from streamlog.streams import col
 from tests.streams.driving import drive, last_values
 

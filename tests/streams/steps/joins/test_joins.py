@@ -1,7 +1,5 @@
 """Joins follow the semantics in Kafka's Streams DSL documentation, in batches of every size."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

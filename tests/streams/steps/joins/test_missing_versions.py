@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog import Streams, col, sum_
-from streamlog.errors import StreamProcessingError
+from streamlog.errors import SqlError, StreamProcessingError
 from tests.streams.pricing import GONE, KEY_TYPES, Pickup, Price, Pricing
 from tests.streams.scenes import START, send, warned, written
 from tests.support.backend_kinds import cluster_of_kind
@@ -220,3 +220,35 @@ def test_new_lookup_in_a_view(cluster, history, hour):
     is_gone = hour == 2 and history in ("compacted", "one batch")
     assert bool(rows.warnings) == is_gone
     assert [row.cents for row in rows] == ([] if is_gone else pricing.expected())
+
+
+PAID = "CREATE STREAM paid {} AS SELECT p.id, r.cents FROM {} p JOIN prices {} r ON p.key = r.key"
+
+
+@pytest.mark.parametrize(
+    ("source", "options", "clause", "cents"),
+    [
+        ("pickups", "WITH (allow_loss=true)", "", []),
+        ("copied", "", "FOR SYSTEM_TIME AS OF PROCTIME() AS", [50]),
+    ],
+)
+def test_new_query_is_rejected_until_it_follows_the_advice(cluster, source, options, clause, cents):
+    edited(cluster, stream_partitions=3).pickup(0, 2)
+    cluster.sql("CREATE STREAM copied AS SELECT key, id FROM pickups; SELECT * FROM copied")
+    topics = set(cluster.topics)
+    with pytest.raises(SqlError, match=r"compaction.*PROCTIME\(\).*allow_loss=true"):
+        cluster.sql(PAID.format("", source, ""))
+    assert set(cluster.topics) == topics
+    cluster.sql(PAID.format(options, source, clause))
+    assert [row.cents for row in cluster.sql("SELECT cents FROM paid")] == cents
+
+
+def test_new_query_is_accepted_if_only_other_keys_are_compacted(cluster):
+    pricing = Pricing(cluster)
+    pricing.price_all(0, 40)
+    pricing.price(0, 4, 50)
+    pricing.price(0, 5, 50)
+    pricing.pickup(1, 2)
+    cluster.clean()
+    cluster.sql(PAID.format("", "pickups", ""))
+    assert [row.cents for row in cluster.sql("SELECT cents FROM paid")] == [40]

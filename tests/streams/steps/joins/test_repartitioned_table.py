@@ -1,7 +1,5 @@
 """Old events see a newly loaded table in the same way, whether or not it is repartitioned."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

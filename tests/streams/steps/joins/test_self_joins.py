@@ -1,7 +1,5 @@
 """Joins of two tables that one input record changes together."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 
