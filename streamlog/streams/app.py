@@ -17,7 +17,7 @@ from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import is_main_thread
-from streamlog.streams import table as tables  # `Streams.Table` is a hint, which would hide that class
+from streamlog.streams import table as tables  # hints such as `Streams.Table` would hide the classes
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options
 from streamlog.streams.rows.aliases import SuggestsNames
@@ -39,7 +39,7 @@ lazy from streamlog.streams.running.planning import deployment_of
 lazy from streamlog.streams.running.reset import accept_finding, check_include_late, check_no_loss, reset
 lazy from streamlog.streams.running.views import StoreView
 lazy from streamlog.streams.steps.equal_keys import table_identities, with_equal_keys
-lazy from streamlog.streams.steps.joins.global_table import GlobalTable
+lazy from streamlog.streams.steps.joins import global_table as global_tables
 lazy from streamlog.streams.steps.materialize import kept
 lazy from streamlog.streams.steps.processor import every
 
@@ -362,7 +362,7 @@ class Streams(SuggestsNames):
         value: object = None,
         store: str | None = None,
         **others: NoReturn,
-    ) -> GlobalTable:
+    ) -> global_tables.GlobalTable:
         """Read a topic as a table of which every process has a complete copy.
 
         Any stream can be joined with a global table, on any field of its values.
@@ -387,7 +387,7 @@ class Streams(SuggestsNames):
         topic = name_of(topic)
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic)
         program.check_not_running(f"global_table({topic!r})")
-        table = GlobalTable(program, spec)
+        table = global_tables.GlobalTable(program, spec)
         program.global_tables.append(table)
         return table
 
