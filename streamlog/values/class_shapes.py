@@ -28,9 +28,8 @@ from streamlog.values.class_fields import (
 )
 from streamlog.values.class_types import accepted_by
 from streamlog.values.dataclass_unions import TAG, tags_of
-from streamlog.values.defaults import json_form
 from streamlog.values.descriptions import Encoding, common_shape
-from streamlog.values.foreign_types import encode_hook, is_pydantic, union_members
+from streamlog.values.foreign_types import encode_hook, is_pydantic, json_form, union_members
 from streamlog.values.shapes import ANY, Field, TypeShape
 from streamlog.values.text_classes import is_text_instance
 

@@ -13,10 +13,10 @@ from streamlog.runtime.frozen_dates import real_class
 from streamlog.values.accepted_types import ANYTHING, NULL, STRING, Accepted, AcceptedField, alternatives
 from streamlog.values.class_fields import decoded_type
 from streamlog.values.dataclass_unions import TAG, tags_of
-from streamlog.values.defaults import EXTERNAL, json_form, stable_default
-from streamlog.values.foreign_types import is_pydantic, pydantic_adapter, union_members
+from streamlog.values.foreign_types import is_pydantic, json_form, pydantic_adapter, union_members
 from streamlog.values.pydantic_aliases import validation_paths
 from streamlog.values.text_classes import text_class_name
+lazy from streamlog.values.defaults import EXTERNAL, stable_default
 lazy from streamlog.values.pydantic_serializers import Schema, serialized, written_type
 
 _KINDS: Final = {
@@ -82,10 +82,10 @@ def _field(
     factory: Any,
     encode: Callable[[Any], Any] = json_form,
 ) -> AcceptedField:
-    if callable(factory) and (default := stable_default(factory)) is msgspec.NODEFAULT:
-        return AcceptedField(name, accepted, default_varies=True)
-    if default is EXTERNAL:
-        return AcceptedField(name, accepted, default_varies=True, default_is_external=True)
+    if callable(factory):
+        default = stable_default(factory)
+        if default is msgspec.NODEFAULT or default is EXTERNAL:
+            return AcceptedField(name, accepted, default_varies=True, default_is_external=default is EXTERNAL)
     return AcceptedField(name, accepted, is_required, None if default is None else encode(default))
 
 

@@ -7,7 +7,6 @@ Its result is discarded if it turns out to read the environment or a file, becau
 
 import builtins
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
 from copy import copy, deepcopy
 from datetime import time, timedelta, tzinfo
@@ -24,7 +23,7 @@ import msgspec
 
 from streamlog.dates import date
 from streamlog.values.class_fields import ATTRS, default_factories, has_fields, kind_of
-from streamlog.values.foreign_types import encode_hook
+from streamlog.values.foreign_types import json_form
 lazy from streamlog.values.bytecode import instructions_of
 lazy from streamlog.values.outside_reads import observed_call
 
@@ -42,14 +41,6 @@ _IMPURE_METHODS: Final = frozenset(
 """The methods of `_DATA` that read the environment or change their object."""
 _ADDING_METHODS: Final = frozenset({"append", "add", "extend", "insert", "update", "setdefault"})
 _EFFECTS: Final = ("STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR", "IMPORT_NAME")
-
-
-def json_form(default: Any, hook: Callable[[Any], Any] = encode_hook) -> Any:
-    """Return a default as JSON would decode it, or None if it has no such form."""
-    try:
-        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=hook, order="deterministic"))
-    except TypeError:
-        return None
 
 
 def stable_default(factory: Any) -> Any:

@@ -133,6 +133,14 @@ def encode_hook(value: Any) -> Any:
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
+def json_form(default: Any, hook: Callable[[Any], Any] = encode_hook) -> Any:
+    """Return a default as JSON would decode it, or None if it has no such form."""
+    try:
+        return msgspec.json.decode(msgspec.json.encode(default, enc_hook=hook, order="deterministic"))
+    except TypeError:
+        return None
+
+
 def storing_defaults(decode: Callable[[Any], Any], of_type: Any) -> Callable[[Any], Any]:
     """Wrap a msgspec decoder so that the dataclasses in its result store their defaults, other than None.
 
