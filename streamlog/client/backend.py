@@ -313,25 +313,6 @@ class CommitRoute(Protocol):
         """Send a commit, and return the reply. Raises NetworkError, ClosedError or StreamlogTimeoutError."""
 
 
-class SharedBackend(WritableBackend, Protocol):
-    """A backend of the kind "shared", which forwards its calls to this process's guest."""
-
-    @property
-    def local(self) -> WritableBackend | None:
-        """The brokers, while this process is the owner."""
-
-    def connect(self) -> GuestBackend:
-        """Return the guest. A forked child gets a new one."""
-
-
-class GuestBackend(WritableBackend, Protocol):
-    """The connection of one process to the owner of a shared directory."""
-
-    @property
-    def owner_pid(self) -> int | None:
-        """The ID of the process that owns the directory, if it is known."""
-
-
 class RemoteBackend(Backend, Protocol):
     """A backend of the kind "kafka"."""
 

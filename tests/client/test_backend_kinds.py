@@ -24,10 +24,10 @@ OPENINGS = {
     "owner": ("exclusive", backend.WritableBackend, {"is_embedded", "is_owner", "is_broker_cluster"}),
     "host": (
         "shared",
-        backend.SharedBackend,
+        backend.WritableBackend,
         {"is_embedded", "is_shared", "is_owner", "has_shared_directory"},
     ),
-    "guest": ("shared", backend.SharedBackend, {"is_embedded", "is_shared", "has_shared_directory"}),
+    "guest": ("shared", backend.WritableBackend, {"is_embedded", "is_shared", "has_shared_directory"}),
     "reader": ("reader", backend.ReaderBackend, {"is_reader"}),
     "kafka": ("kafka", backend.RemoteBackend, {"is_remote", "may_have_schemas"}),
 }
@@ -59,8 +59,6 @@ def test_predicates_follow_from_the_kind(way, tmp_path):
         assert backend_of(cluster).kind == kind
         assert {name for name, predicate in PREDICATES.items() if predicate(cluster)} == true
         assert missing(interface, backend_of(cluster)) == []
-        if kind == "shared":
-            assert missing(backend.GuestBackend, backend_of(cluster).connect()) == []
 
 
 def test_kafka_is_not_taken_for_a_directory_without_an_owner(tmp_path):
