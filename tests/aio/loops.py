@@ -102,7 +102,7 @@ async def cancelled_at(work: Coroutine[Any, Any, object], *awaits: int) -> bool:
     run_in_executor = loop.run_in_executor
 
     def suspending(*arguments: Any) -> asyncio.Future[Any]:
-        # On Python 3.14, the future is already done if the thread was quick, and awaiting it does not suspend.
+        # The future is already done if the thread was quick, and awaiting it does not suspend.
         future = run_in_executor(*arguments)
         return asyncio.ensure_future(asyncio.wait_for(future, None)) if future.done() else future
 

@@ -74,7 +74,7 @@ async def test_waiting_poll_ends_by_timeout_job_wakeup_or_close():
         jobs, _ = await asyncio.gather(consumer.poll(60), send(cluster, [1]))
         assert [job.value for job in jobs] == [1]
         polling = asyncio.ensure_future(consumer.poll(60))
-        await asyncio.sleep(0)  # starts the task, which the next call may not do on Python 3.14
+        await asyncio.sleep(0)  # starts the task, which the next call may not do
         await group.status()
         with pytest.raises(IllegalStateError, match="another task"):
             await consumer.poll()

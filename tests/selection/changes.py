@@ -16,7 +16,6 @@ PACKAGE_RULES = {
     "tests/docs/test_reference.py",
     "tests/promises/test_interface.py",
     "tests/static/test_declarations.py",
-    "tests/test_guarded_loops.py",
     "tests/test_private_internals.py",
     "tests/test_tidy.py",
 }

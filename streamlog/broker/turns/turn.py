@@ -322,7 +322,7 @@ class RequestHandler:
         busy = self.busy
         turns = 0
         while self.inbox or self.unfinished is not None:
-            try:  # no loop inside: CPython treats some backward jumps as outside the enclosing `try`
+            try:
                 if not lock.acquire(False):
                     break
                 busy[self] = False
