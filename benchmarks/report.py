@@ -21,6 +21,7 @@ _DISTRIBUTIONS = (
     "confluent-kafka",
     "redis",
     "hiredis",
+    "honker",
     "huey",
     "litequeue",
 )
