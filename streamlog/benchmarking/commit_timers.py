@@ -43,6 +43,8 @@ class Activity:
     def __init__(self, cluster: Cluster, input_topic: str) -> None:
         self._cluster, self._input_topic = cluster, input_topic
         self.fetches, self.writes = Timeline(), Timeline()
+        self.before_last_write = self._observed = -inf
+        """The last observation that lacked the last write. That write was certainly later."""
 
     def observe(self) -> None:
         """Record the current counts."""
@@ -52,7 +54,9 @@ class Activity:
         written = written_counts(self._cluster)
         now = monotonic_seconds()
         self.fetches.add(now, fetches)
-        self.writes.add(now, written.total() - written[self._input_topic])
+        if self.writes.add(now, written.total() - written[self._input_topic]):
+            self.before_last_write = self._observed
+        self._observed = now
 
 
 class TimerTest:

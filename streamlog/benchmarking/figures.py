@@ -2,6 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
 from math import inf
 from statistics import median
 from typing import Final
@@ -44,7 +45,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         lost: The number of inputs and outputs that were written successfully, but are missing at the end, and of
             inputs that a command has committed without their `output`. Inputs that are only waiting are an error.
         repeated: The number of extra copies in the input and `output`, and of records that a handler received
-            again outside a transaction.
+            again outside a transaction, also for a retry.
     """
 
     records: int
@@ -129,10 +130,12 @@ def rate_figures_with_fault(
 ) -> Trial:
     """Summarize a trial at a fixed rate that had a fault halfway through. `finished` omits the lost records.
 
-    An outage delays the driver and the pipeline alike, so only the records well before it show whether they keep up.
+    An outage delays the driver and the pipeline alike, so only records finished before it show whether they keep up.
     """
-    early = range(len(sent) * 2 // 5)
-    trial = rate_figures(rate, sent[: len(early)], [finished.get(n, n / rate) for n in early], ended)
+    early = [finished.get(n, n / rate) for n in range(len(sent) * 2 // 5)]
+    unaffected = list(takewhile(lambda time: time <= sent[len(sent) // 2], early))
+    early = unaffected if len(unaffected) > 1 else early
+    trial = rate_figures(rate, sent[: len(early)], early, ended)
     ordered, waits = sorted(finished.values()), [time - number / rate for number, time in finished.items()]
     last = max(len(sent) / rate, *ordered[-1:], 0)
     return msgspec.structs.replace(

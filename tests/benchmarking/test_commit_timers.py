@@ -5,7 +5,8 @@ from math import inf
 
 import pytest
 
-from streamlog.benchmarking import figures
+import streamlog
+from streamlog.benchmarking import commit_timers, figures
 from streamlog.benchmarking.commit_timers import backlog_end, is_on_tick, may_be_timer
 from streamlog.errors import BenchmarkError
 from streamlog.testing import benchmark_pipeline
@@ -80,3 +81,15 @@ def test_loop_that_collects_batches_is_no_timer(commits, writes, expected):
 
 def test_slow_handler_misses_the_tick():
     assert [is_on_tick(seconds, 5) for seconds in (5.1, 9.9, 8, inf)] == [True, True, False, False]
+
+
+def test_write_is_only_known_to_follow_the_previous_observation(monkeypatch):
+    with streamlog.open(":memory:") as cluster:
+        output = cluster.create_topic("out", 2)
+        activity = commit_timers.Activity(cluster, "in")
+        monkeypatch.setattr(commit_timers, "monotonic_seconds", iter([1, 2, 3]).__next__)
+        activity.observe()
+        output.write(b"")
+        activity.observe()
+        activity.observe()
+    assert (activity.before_last_write, activity.writes.times[-1]) == (1, 2)

@@ -218,3 +218,21 @@ def test_command_crashes_the_leader_of_its_input(tmp_path, capsys, monkeypatch):
     assert f"leader {crashed[0]}\n" in out and "3 brokers" in out and "0 lost" in out
     assert main([*words, "--brokers", "1"]) == 2
     assert "another broker" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("seconds_each", "is_overloaded"), [(0, False), (0.04, True)])
+def test_records_that_wait_for_the_outage_do_not_show_overload(seconds_each, is_overloaded):
+    sent = [number / 50 for number in range(100)]
+    times = [max(time + 0.3, number * seconds_each) for number, time in enumerate(sent)]
+    finished = {number: time if time < 1 else time + 9 for number, time in enumerate(times)}
+    assert figures.rate_figures_with_fault(50, sent, finished, 20).overloaded == is_overloaded
+
+
+def test_retries_in_the_warm_up_are_not_repeated_by_the_fault():
+    def handle(record):
+        if record.value["n"] < 3:
+            raise ValueError("not ready")
+
+    options = {"retries": 2, "backoff": 0.001, "dead_letters": "dead", "value_deserializer": "json"}
+    [trial] = measure(handle, fault=lambda cluster: None, **options).trials
+    assert trial.repeated == 0
