@@ -222,6 +222,8 @@ def _error_fields(
             continue
         if field.name.endswith("error_code"):
             message[field.name] = code
+        elif field.name == "records":
+            message[field.name] = []  # librdkafka cannot parse null here
         elif field.is_array and field.fields and _has_error_code(field, version):
             message[field.name] = [
                 _error_fields(field.fields, version, entry, code, is_entry=True)

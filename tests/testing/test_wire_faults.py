@@ -77,8 +77,8 @@ def test_error_response_names_the_rejected_partitions() -> None:
             {
                 "topic": "orders",
                 "partitions": [
-                    {"partition_index": 4, "error_code": CODE},
-                    {"partition_index": 5, "error_code": CODE},
+                    {"partition_index": 4, "error_code": CODE, "records": []},
+                    {"partition_index": 5, "error_code": CODE, "records": []},
                 ],
             }
         ]
