@@ -484,7 +484,7 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             if source.endswith(".*"):  # it may be meant as a pattern of topics
                 with _without_secrets():
                     endpoints.check(source, target)
-            _check_files(source)
+            _check_files(source, arguments.dir)
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments), key=arguments.key)
@@ -536,10 +536,14 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
     return steps
 
 
-def _check_files(source: str) -> None:
+def _check_files(source: str, directory: str) -> None:
+    """Reject a misspelled path before a directory or a topic is created for it."""
     path = os.path.expanduser(source)
     if os.path.exists(path) or (has_magic(path) and glob(path, recursive=True)):
         return
     for other, reason in Listing([path]).unreadable.items():
         raise CommandError(f"cannot read {other}: {reason}")
-    raise CommandError(f"no such file: {source}")
+    # Only the source's stored position tells an inbox that has been emptied from a wrong pattern.
+    is_inbox = has_magic(path) and glob(os.path.dirname(path) or os.curdir, recursive=True)
+    if not (is_inbox and (is_url(directory) or os.path.exists(directory))):
+        raise CommandError(f"no such file: {source}")

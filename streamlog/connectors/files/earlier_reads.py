@@ -19,6 +19,7 @@ import msgspec
 from streamlog.client.services.internals import backend_of, is_shared
 from streamlog.connectors.files.file_identity import Log, holds
 from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
+from streamlog.connectors.files.file_names import COMPRESSED
 from streamlog.connectors.files.source_options import NO_FORMAT, FileOptions
 from streamlog.connectors.old_positions import LOCAL_TIMES_FIELD, SHARES_FIELD, is_log, upgraded_files
 from streamlog.connectors.running.positions import Position, stored_positions
@@ -211,7 +212,7 @@ class _Files:
             path = self._path(stored.path, origin)
             name = self._path(stored.name, origin)
             log = msgspec.structs.replace(stored, path=path, name=name)
-            if path in self._by_path or name in self._by_path:
+            if name in self._by_path or any(path + suffix in self._by_path for suffix in ("", *COMPRESSED)):
                 file = self._by_path.get(path) or self._listing.other_file(path)
                 if file is not None:
                     self._by_inode.setdefault(file.inode, file)

@@ -1,6 +1,7 @@
 """Stop a new export that does not simply add rows: it renames a column, or replaces or repeats earlier files."""
 
 import os
+import re
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable
@@ -26,6 +27,8 @@ lazy from streamlog.files.documents import split_documents
 
 REPEATED_ROWS_MIN: Final = 2
 """Fewer equal rows at the start of two files may be a coincidence."""
+_DOWNLOAD_NUMBER: Final = re.compile(r" ?\(\d+\)(?=\.[^/]*$)")
+"""What a browser adds to the name of a file that it downloads again."""
 
 
 class RenamedColumns:
@@ -133,12 +136,16 @@ class EarlierFiles:
         return None
 
     def repetition(self, file: ListedFile, csv: CsvOptions | None) -> str | None:
-        """Describe how a new file repeats the previous one of its series, if it does. `csv` is None for JSON."""
+        """Describe how a new file repeats the previous day or download, if it does. `csv` is None for JSON."""
         name = DatedName.of(file.path)
         series = self._by_series[name.series]
         index = bisect_left(series, name.dates, key=lambda entry: entry[0])
-        if index and _repeats(file, series[index - 1][1], csv):
-            return f"begins with all rows of {series[index - 1][1].name}"
+        earlier = [series[index - 1][1]] if index else []
+        if (first_download := _DOWNLOAD_NUMBER.sub("", file.path)) != file.path:
+            earlier += [self._logs[number] for number in self._by_name[first_download]]
+        for log in earlier:
+            if _repeats(file, log, csv):
+                return f"begins with all rows of {log.name}"
         return None
 
 

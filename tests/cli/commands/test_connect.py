@@ -276,3 +276,32 @@ def test_line_options_need_files(cli: Any) -> None:
     cli("connect", "logs/a.log", "lines", "--header", "file=x").failed(2, "'file' is reserved")
     cli("connect", "lines", "./out.txt", "--header", "a=b").failed(2, "--header needs input files")
     cli("connect", "lines", "./out.txt", "--line-time").failed(2, "--line-time needs input files")
+
+
+def test_emptied_inbox_is_no_error(cli: Any, folder: Path) -> None:
+    cli("connect", "logs/*.csv", "sales").failed(1, "no such file")
+    (folder / "logs" / "1.csv").write_text("amount\n10\n")
+    cli("connect", "logs/*.csv", "sales", "--format", "csv")
+    (folder / "logs" / "1.csv").unlink()
+    again = cli("connect", "logs/*.csv", "sales", "--format", "csv")
+    assert (again.code, again.text) == (0, "copied 0 records from logs/*.csv to sales\n")
+    cli("connect", "lgos/*.csv", "sales", "--format", "csv").failed(1, "no such file")
+    assert cli("connect", "logs/*.tsv", "other", "--format", "csv").code == 1
+
+
+def test_second_download_of_a_file_is_not_imported_again(cli: Any, folder: Path) -> None:
+    (folder / "logs" / "sales.csv").write_text("id,amount\n1,10\n2,20\n")
+    cli("connect", "logs/*.csv", "sales", "--format", "csv")
+    (folder / "logs" / "sales (1).csv").write_text("id,amount\n1,10\n2,20\n")
+    again = cli("connect", "logs/*.csv", "sales", "--format", "csv")
+    assert again.code == 1 and "copied 0" in again.text and "all rows of logs/sales.csv" in again.err
+
+
+def test_wider_pattern_recognizes_a_compressed_file(cli: Any, folder: Path) -> None:
+    path = folder / "logs" / "sales.csv"
+    path.write_text("id,amount\n1,10\n2,20\n")
+    cli("connect", "logs/*.csv", "sales", "--format", "csv")
+    path.with_suffix(".csv.gz").write_bytes(gzip.compress(path.read_bytes()))
+    path.unlink()
+    again = cli("connect", "logs/*.csv*", "sales", "--format", "csv")
+    assert (again.code, again.text) == (0, "copied 0 records from logs/*.csv* to sales\n")
