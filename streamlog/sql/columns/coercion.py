@@ -209,6 +209,14 @@ class Coercion:
             first = time or self._parsed(nodes[0], first, others[0])
         operands = [first, *others]
         if any(operand.type.name == "STRING" for operand in operands):
+            if not (is_ordered or is_list) and all(self.written(node) is None for node in nodes):
+                # As in a join, a DOUBLE equals every string that spells it.
+                operands = [
+                    replace(operand, type=UNKNOWN)
+                    if operand.type.name == "DOUBLE" and operand.type.is_from_text
+                    else operand
+                    for operand in operands
+                ]
             operands = [
                 operand if operand.type.name in (*MOMENTS, "INTERVAL") else self.as_string(operand)
                 for operand in operands

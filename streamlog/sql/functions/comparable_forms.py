@@ -16,17 +16,19 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.dates import datetime
 from streamlog.sql.conversions import MISREAD, is_strict, report_nulls
 from streamlog.sql.functions.held_types import NUMBER_TEXT, STANDARD_UUID, TIME_TEXT
 from streamlog.sql.functions.signatures import Definitions
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.sql.functions.types import DECIMAL, STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.types import DECIMAL, STRING, TIMESTAMP, UNKNOWN, SqlType
 from streamlog.sql.functions.uuids import standard_uuid
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.durations import seconds_of
 from streamlog.values.inexact_parts import InexactPart
 from streamlog.values.numbers import EXACT
 lazy from streamlog.sql.functions.fitting import reject_value
+lazy from streamlog.sql.functions.operators import check_date_format
 lazy from streamlog.values.equal_keys import Identities, json_identities
 lazy from streamlog.values.keys import KEY_ENCODER
 
@@ -40,6 +42,8 @@ DURATION_ORDER: Final = "DURATION ORDER"
 TIME_ORDER: Final = "TIME ORDER"
 AS_DECIMAL: Final = "AS DECIMAL"
 """The conversion to a DECIMAL without a scale, which no CAST can express."""
+AS_TIMESTAMP: Final = "AS TIMESTAMP"
+"""Unlike a CAST, this gives NULL for a string that is no time."""
 WITH_ORDER: Final = "WITH ORDER"
 WITH_TIME_ORDER: Final = "WITH TIME ORDER"
 WITHOUT_ORDER: Final = "WITHOUT ORDER"
@@ -191,6 +195,16 @@ def _raw_quotient(left: SqlValue, right: SqlValue) -> SqlValue:
     return Context(prec=28).divide(left, right) if right and left is not None else None
 
 
+def as_timestamp(value: SqlValue) -> datetime | None:
+    """Return the join key of a value that is compared with a date or timestamp, or None if it equals none."""
+    try:
+        return None if value is None else to_timestamp(value)
+    except ValueError, TypeError, OverflowError:
+        if isinstance(value, str):
+            check_date_format(value)
+        return None
+
+
 INTERNAL: Final[Definitions] = {
     DECLARED_UUID: (standard_uuid, _standard_uuid_type),
     TEXT_AS_UUID: (standard_uuid, _standard_uuid_type),
@@ -198,6 +212,7 @@ INTERNAL: Final[Definitions] = {
     DURATION_ORDER: (order_key, STRING),
     AS_KEY: (as_key, STRING),
     AS_DECIMAL: (decimal_of, DECIMAL),
+    AS_TIMESTAMP: (as_timestamp, TIMESTAMP),
     TIME_ORDER: (_time_key, STRING),
     WITH_ORDER: (lambda value: _with_order(order_key, value), _with_order_type),
     WITH_TIME_ORDER: (lambda value: _with_order(_time_key, value), _with_order_type),

@@ -108,7 +108,9 @@ class _Use(msgspec.Struct, frozen=True):
     def key_forms(self) -> KeyForms:
         if self.before is None:
             return CURRENT_FORMS
-        return replace(self.before.key_forms, is_earlier=self.options.is_earlier)
+        return replace(
+            self.before.key_forms, is_earlier=self.options.is_earlier, has_raw_text=self.options.reads_text
+        )
 
 
 class Planner:

@@ -12,20 +12,19 @@ from functools import partial, reduce
 
 import msgspec
 
-from streamlog.dates import datetime
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.held_values import with_uuid_keys
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named, QueryInput, filtered, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable
 from streamlog.sql.conversions import reject
-from streamlog.sql.functions.timestamps import to_timestamp
+from streamlog.sql.functions.comparable_forms import as_timestamp
 from streamlog.sql.functions.types import ANY, MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, JoinRanges, ResidualCondition, hash_join
 from streamlog.sql.pull.range_bounds import Bound, bounds_of
-from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
+from streamlog.sql.typedefs import Block, Column, Parameters
 
 
 class JoinSource(msgspec.Struct):
@@ -252,7 +251,7 @@ def _keys(
     for expression, names in zip(expressions, types, strict=True):
         column = rows.compute(expression, block, count)
         if not names.isdisjoint(MOMENTS):
-            column = list(map(_timestamp, column))
+            column = list(map(as_timestamp, column))
         elif names == {"BYTES", ANY}:
             is_key = isinstance(expression, syntax.Name) and expression.name.lower() in ("key", "rowkey")
             column = [_bytes(value, is_key) if type(value) is str else value for value in column]
@@ -266,10 +265,3 @@ def _bytes(text: str, is_key: bool) -> bytes | None:
         return text.encode()
     reject("a join with BYTES", 1, text, None, "is a string", "Convert it, as in TO_BYTES(x, 'base64')")
     return None
-
-
-def _timestamp(value: SqlValue) -> datetime | None:
-    try:
-        return None if value is None else to_timestamp(value)
-    except ValueError, TypeError, OverflowError:
-        return None

@@ -34,6 +34,8 @@ class KeyForms(msgspec.Struct, frozen=True, omit_defaults=True):
 
     The planner sets this for a query that 0.4.0 stored, and it is not stored itself.
     """
+    has_raw_text: bool = False
+    """Whether a string is joined with an imported time or fraction by its bytes. It follows from `reads_text`."""
 
     @property
     def names(self) -> list[str]:

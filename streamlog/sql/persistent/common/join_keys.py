@@ -6,7 +6,7 @@ from typing import Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
-from streamlog.sql.functions.types import ANY, SqlType
+from streamlog.sql.functions.types import ANY, MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
@@ -27,7 +27,18 @@ def have_equal_keys(left: SqlType, right: SqlType, forms: KeyForms, table: str |
         return True
     if compares_decimal_text(left, right) and not forms.is_earlier:
         return False
+    if _has_other_spellings(left, right, is_lookup=table is not None) and not forms.has_raw_text:
+        return False
     return _have_equal_keys(left, right, not forms.has_raw_joins)
+
+
+def _has_other_spellings(left: SqlType, right: SqlType, is_lookup: bool) -> bool:
+    """Return whether a string is compared with a time or a DOUBLE, whose key is only one of its spellings."""
+    if is_lookup and left.name == "DATE":
+        return False  # A table can only be searched for one spelling, and that of a date is the usual one.
+    names = {left.name, right.name}
+    is_text = "STRING" in names or (ANY in names and not is_lookup)
+    return is_text and not names.isdisjoint((*MOMENTS, "DOUBLE"))
 
 
 def compares_decimal_text(left: SqlType, right: SqlType) -> bool:

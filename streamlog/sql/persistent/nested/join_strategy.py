@@ -6,14 +6,14 @@ anything else                                             a regular join, which 
 """
 
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Final
 
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
-from streamlog.sql.functions.comparable_forms import AS_DECIMAL
-from streamlog.sql.functions.types import ANY, BYTES, DECIMAL, DOUBLE, TIMESTAMP, SqlType
+from streamlog.sql.functions.comparable_forms import AS_DECIMAL, AS_TIMESTAMP
+from streamlog.sql.functions.types import ANY, BYTES, DECIMAL, DOUBLE, MOMENTS, TIMESTAMP, SqlType
 from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.catalogue.key_forms import KeyForms
@@ -31,6 +31,12 @@ from streamlog.streams.for_sql.steps import LookupRule
 
 type _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""
+
+_PARSERS: Final = {
+    **{(text, moment): AS_TIMESTAMP for text in ("STRING", ANY) for moment in MOMENTS},
+    ("STRING", "DOUBLE"): AS_DECIMAL,
+}
+"""The functions that read the first type of a pair as a value of the second."""
 
 
 def joined(
@@ -151,7 +157,13 @@ def _converted(
     condition, first, second = equality
     left = scope.check(first).type
     right = scope.check(second).type
-    is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
+    if parser := _PARSERS.get((left.name, right.name)):
+        first = _call(parser, first)
+        left = scope.check(first).type
+    elif not is_lookup and (parser := _PARSERS.get((right.name, left.name))):
+        second = _call(parser, second)
+        right = scope.check(second).type
+    is_time = left.name in MOMENTS and right.name in MOMENTS
     is_text = compares_decimal_text(left, right)
     is_untyped = left.name == ANY or (right.name == ANY and not is_lookup) or is_text
     if right.name == ANY and is_lookup:
@@ -163,12 +175,17 @@ def _converted(
     common = DECIMAL if is_text and not is_lookup else common
 
     def cast(operand: syntax.Expression, type: SqlType) -> syntax.Expression:
-        place: dict[str, Any] = {"at": operand.at, "width": operand.width}
         if has_any_scale(common) and not step.key_forms.is_earlier:
-            return operand if has_any_scale(type) else syntax.Call(AS_DECIMAL, (operand,), **place)
-        return operand if type == common else syntax.Cast(operand, parse_type(str(common)), **place)
+            return operand if has_any_scale(type) else _call(AS_DECIMAL, operand)
+        if type == common:
+            return operand
+        return syntax.Cast(operand, parse_type(str(common)), at=operand.at, width=operand.width)
 
     return condition, cast(first, left), cast(second, right)
+
+
+def _call(function: str, operand: syntax.Expression) -> syntax.Call:
+    return syntax.Call(function, (operand,), at=operand.at, width=operand.width)
 
 
 def _key_of(
