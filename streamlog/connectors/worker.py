@@ -34,7 +34,7 @@ from streamlog.connectors.running.destination import create_topic
 from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.requests import ask_workers, handle_requests
-from streamlog.connectors.running.source import Source, as_source
+from streamlog.connectors.running.source import as_source
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
@@ -352,12 +352,12 @@ class Worker:
         }
 
     def check(self) -> None:
-        """Raise `ConnectorError` if any connector has failed, or a file source has finished without a file."""
+        """Raise `ConnectorError` if any connector has failed, or has finished with an incomplete copy."""
         for failure in self.failures.values():
             raise failure
         for connector in self._connectors.values():
-            if connector.state == FINISHED and isinstance(connector.subject, Source):
-                connector.subject.check_complete()
+            if connector.state == FINISHED:
+                connector.check_complete()
 
     def close(self) -> None:
         """Stop each connector after its current batch, and wait for all of them.

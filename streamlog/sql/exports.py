@@ -15,7 +15,9 @@ from streamlog.errors import AuthorizationError, SqlError, StreamlogError
 from streamlog.files.declared_input import check_columns
 from streamlog.sql.persistent.catalogue.key_columns import KeyColumns, has_key_columns
 from streamlog.sql.persistent.catalogue.sink_types import SinkTypes
+from streamlog.sql.persistent.catalogue.status import QueryStatus
 from streamlog.sql.persistent.workers.catch_up import FETCH_WAIT_MS
+from streamlog.sql.persistent.workers.error_policy import dead_letters_of
 from streamlog.sql.persistent.workers.query_group import Backlog
 from streamlog.sql.session import context_of
 lazy from streamlog.client.cluster.cluster import Cluster
@@ -49,6 +51,18 @@ class Export:
         for entry in () if self._is_mirrored() else self._queries():
             with self._warning_if_behind(entry):
                 self._context.catch_up_queries([entry])
+
+    def omission(self) -> str | None:
+        for entry in self._queries():
+            if entry.is_strict and entry.on_error is None and entry.dead_letters is None:
+                topic = str(dead_letters_of(entry))
+                if problem := self._context.workers.status_of(entry.name).skipped.get(topic):
+                    [warning] = QueryStatus(skipped={topic: problem}).warnings(entry)
+                    return (
+                        f"{warning.message}. Correct the input and run REBUILD {entry.name}. To accept such "
+                        f"records instead, run RESUME {entry.name} WITH (dead_letters='{topic}')"
+                    )
+        return None
 
     def start_stopped_queries(self) -> None:
         workers = self._context.workers

@@ -267,3 +267,60 @@ def test_invalid_json_fails_like_a_cast(cluster):
         (None,),
     ]
     assert rows(cluster, f"SELECT {field} AS a FROM k ORDER BY a") == [("1",), (None,)]
+
+
+SPELLINGS = {
+    "zone": ("2026-03-28T10:00:00Z", "2026-03-28T11:00:00+01:00", "2026-03-29T11:00:00+01:00"),
+    "naive": ("2026-03-28 10:00:00", "2026-03-28T10:00:00", "2026-03-29T10:00:00"),
+    "midnight": ("2026-03-28", "2026-03-28 00:00:00", "2026-03-28 00:00:01"),
+    "date": ("2026-03-28T00:00:00.000", "2026-03-28", "2026-03-29"),
+    "whole double": ("7", "7.0", "7.5"),
+}
+
+
+@pytest.mark.parametrize(("string", "equal", "other"), SPELLINGS.values(), ids=SPELLINGS)
+def test_view_joins_a_string_with_an_imported_value(cluster, csv, string, equal, other):
+    csv("sales", f"at,amount\n{equal},9\n{other},1\n")
+    spread(cluster, "visits", json.dumps({"at": string, "n": 5}).encode(), b'{"at": "", "n": 6}')
+    for condition in "v.at = s.at", "s.at = v.at":
+        query = f"SELECT v.n, s.amount FROM visits v JOIN sales s ON {condition}"
+        assert both_ways(cluster, query, "TABLE") == [(5, 9)]
+    cluster.sql("CREATE TABLE totals AS SELECT at, SUM(amount) AS amount FROM sales GROUP BY at")
+    lookup = (
+        "SELECT v.n, t.amount FROM visits v JOIN totals t ON v.at = t.at"
+    )
+    assert both_ways(cluster, lookup) == [(5, 9)]
+
+
+def test_only_a_date_can_be_looked_up_in_a_string_key(cluster, csv):
+    cluster.sql("CREATE TABLE names (id STRING PRIMARY KEY, name STRING) WITH (partitions=2)")
+    cluster.sql("INSERT INTO names VALUES ('2026-03-28', 'Saturday')")
+    csv("sales", "id,day,at\n7.0,2026-03-28,2026-03-28 10:00:00\n7.5,2026-03-29,2026-03-28 11:00:00\n")
+    query = "SELECT n.name FROM sales s JOIN names n ON s.{} = n.id"
+    assert both_ways(cluster, query.format("day")) == [("Saturday",)]
+    for column, type in ("at", "TIMESTAMP"), ("id", "DOUBLE"):
+        with pytest.raises(SqlError, match=f"cannot join {type} with STRING"):
+            cluster.sql(f"CREATE STREAM named AS {query.format(column)}")
+
+
+def test_join_rejects_a_date_in_another_format(cluster, csv):
+    spread(cluster, "visits", b'{"day": "3/28/2026"}')
+    csv("sales", "day,amount\n2026-03-28,9\n")
+    query = "SELECT s.amount FROM visits v JOIN sales s ON v.day = s.day"
+    with pytest.raises(SqlError, match="PARSE_DATE"):
+        cluster.sql(query)
+    cluster.sql(f"CREATE TABLE matches AS {query}")
+    assert "PARSE_DATE" in cluster.sql("SELECT * FROM matches").warnings[0].message
+
+
+def test_export_of_a_view_fails_until_its_skipped_records_are_accepted(cluster, csv, tmp_path):
+    csv("sales", "shop,amount\na,10\n")
+    cluster.sql("CREATE TABLE totals AS SELECT shop, SUM(amount) AS total FROM sales GROUP BY shop")
+    csv("sales", "shop,amount\na,3\na,100 approx\n")
+    run = partial(export, cluster, "totals", connectors.file(tmp_path / "totals.csv"))
+    for _ in range(2):
+        with pytest.raises(ConnectorError, match=r"incomplete.*skipped 1 record.*100 approx") as raised:
+            run()
+    cluster.sql(str(raised.value).rpartition("run ")[2])
+    run()
+    assert (tmp_path / "totals.csv").read_text().split() == ["shop,total", "a,13"]

@@ -39,6 +39,9 @@ class SqlExport(Protocol):
     def catch_up(self) -> None:
         """Block until the queries have processed their existing input. Warn of those that cannot."""
 
+    def omission(self) -> str | None:
+        """Describe the records that a query has set aside, although its user has chosen no error policy."""
+
     def start_stopped_queries(self) -> None:
         """Let the queries that no process runs catch up, and keep them running. Warn of those that stay behind."""
 

@@ -125,6 +125,10 @@ class Connector(ActiveRun):
         except Exception as error:  # the external system may be unavailable
             return {"error": describe_error(error)}
 
+    def check_complete(self) -> None:
+        """Raise `ConnectorError` if the finished run has left something out."""
+        raise NotImplementedError
+
     def start(self) -> None:
         """Start the connector, resuming from where the previous run stopped."""
         if not self.has_ended:

@@ -45,7 +45,7 @@ from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.connectors.running.sink_readings import SinkReadings
 from streamlog.connectors.running.table_export import TableExport
-from streamlog.errors import CommitFailedError, IllegalStateError
+from streamlog.errors import CommitFailedError, ConnectorError, IllegalStateError
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime import WARNING
 lazy from streamlog.client.cluster.cluster import Cluster
@@ -101,6 +101,7 @@ class SinkConnector(Connector):
         self._start_batch = start_batch
         self._consumer: Consumer | None = None
         self._sql: SqlExport | None = None
+        self._omission: str | None = None
         self._export: TableExport | None = None
         self._replace_due_ms: int | None = None
         """The time at which the outdated files of a table are replaced."""
@@ -142,6 +143,10 @@ class SinkConnector(Connector):
         """The records of the current batch already reported as rejected. The batch may be retried."""
         self._sent_letters: dict[tuple[str, int, int], SendFuture | None] = {}
         """The dead letters sent for the current batch. A retry resends only those that have failed."""
+
+    def check_complete(self) -> None:
+        if self._omission is not None:
+            raise ConnectorError(f"the copy is incomplete: {self._omission}")
 
     def offsets(self) -> dict[TopicPartition, int]:
         """Return the next offset of each partition that has been consumed."""
@@ -312,7 +317,7 @@ class SinkConnector(Connector):
             is_last_poll = self.is_ending
             if is_last_poll and self._sql is not None and not has_caught_up:  # the sources have ended by now
                 self._cancellation.run(self._sql.catch_up)
-                has_caught_up = True
+                has_caught_up, self._omission = True, self._sql.omission()
             is_overdue = is_last_poll and finish.is_overdue()
             has_read_all = is_last_poll and finish.has_reached_ends and self._is_at_end(consumer)
             wait_seconds = 0 if has_read_all else POLL_SECONDS

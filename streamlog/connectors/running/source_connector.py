@@ -16,7 +16,7 @@ from streamlog.client.handles import Handle, name_of
 from streamlog.connectors.running.connector import Connector
 from streamlog.connectors.running.positions import Position, Positions
 from streamlog.connectors.running.request_retries import REQUEST_RETRIES, RequestRetries
-from streamlog.connectors.running.source import SourceFunction, as_source
+from streamlog.connectors.running.source import Source, SourceFunction, as_source
 from streamlog.connectors.running.source_part import SourcePart
 lazy from streamlog.client.cluster.cluster import Cluster
 lazy from streamlog.connectors.running.options import Options
@@ -48,6 +48,10 @@ class SourceConnector(Connector):
         self.sources = {name: source} if sources is None else sources
         self._parts: list[SourcePart] = []
         self._is_backing_off = False
+
+    def check_complete(self) -> None:
+        if isinstance(self.subject, Source):
+            self.subject.check_complete()
 
     def offsets(self) -> Position | None:
         """Return the stored position."""
