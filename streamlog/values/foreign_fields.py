@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog.errors import SerializationError
 from streamlog.values.accepted_types import Accepted, AcceptedField, Types, alternatives
 
 _decode: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(text.encode())).decode
@@ -92,15 +93,36 @@ def _carry(old: Any, new: Any, own: _Place, others: list[_Place]) -> int:
 
 
 def _add_fields(old: dict[str, Any], new: dict[str, Any], member: Accepted, versions: list[_Place]) -> int:
-    # The old value under an alias could hide the new one, and a computed value would be out of date.
-    excluded = {*member.computed, *(name for field in member.fields for name in _names(field))}
-    excluded.update(name for version in versions for name in version.accepted.computed)
     fields = [field for version in versions for field in version.accepted.fields]
+    unread = [field for field in member.fields if _is_left_unread(field, old, new, fields)]
+    for field in unread:
+        new.pop(field.name, None)  # its default could hide the stored value
+    # The old value under an alias could hide the new one, and a computed value would be out of date.
+    excluded = {name for field in member.fields if field not in unread for name in _names(field)}
+    excluded.update(member.computed, *(version.accepted.computed for version in versions))
     excluded.update(*[_names(field) for field in fields if not excluded.isdisjoint(_names(field))])
     foreign = {name for field in fields for name in _names(field) if name not in excluded}
     kept = {name: value for name, value in old.items() if name in foreign and name not in new}
     new.update(kept)
     return len(kept)
+
+
+def _is_left_unread(
+    own: AcceptedField, old: dict[str, Any], new: dict[str, Any], others: list[AcceptedField]
+) -> bool:
+    """Return whether a field still has its default, because another class stores it under a name that it lacks."""
+    if _stored_name(own, old) is not None:
+        return False
+    stored = [name for field in others if own.name in _names(field) and (name := _stored_name(field, old))]
+    if not stored:
+        return False
+    if own.default_varies:
+        raise SerializationError(
+            f"the row has the field {own.name!r} under the name {stored[0]!r}, which this class does not read, so "
+            "its default factory would replace the value; update the row with the class that has both names"
+        )
+    written, default = msgspec.json.decode(_encode([new.get(own.name, own.default), own.default]))
+    return bool(written == default)
 
 
 def _names(field: AcceptedField) -> tuple[str, ...]:

@@ -3,11 +3,13 @@
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from typing import Literal
+from uuid import uuid4
 
 import msgspec
 import pytest
 
 from streamlog import serde
+from streamlog.errors import SerializationError
 from tests.support.named_warnings import warnings_as_errors
 
 
@@ -139,6 +141,40 @@ def test_aliases_and_computed_fields_are_dropped(cluster):
         "title": "bc",
         "note": "A",
     }
+
+
+def renamed_with_alias(cluster, names=("mobile", "phone"), **default):
+    """Return the tables of an old and a new worker, with a row that the new one has written."""
+    pydantic = pytest.importorskip("pydantic")
+    alias = pydantic.Field(None, validation_alias=pydantic.AliasChoices(*names))
+    old = pydantic.create_model("Row", calls=(int, 0), phone=(str | None, pydantic.Field(**default)))
+    new = pydantic.create_model("Row", calls=(int, 0), mobile=(str | None, alias))
+    tables = declare(cluster, old), declare(cluster, new)
+    tables[1].write(new(mobile="555"), key="k")
+    return tables
+
+
+def count_call(row):
+    return row.model_copy(update={"calls": row.calls + 1})
+
+
+@pytest.mark.parametrize("default", [None, "unknown"])
+@pytest.mark.parametrize("names", [("mobile", "phone"), ("phone", "mobile")])
+def test_renamed_field_survives_until_the_old_class_sets_it(cluster, names, default):
+    old, new = renamed_with_alias(cluster, names, default=default)
+    for table in old, old, new, old:
+        table.update("k", count_call)
+    assert new.get("k").model_dump() == {"calls": 4, "mobile": "555"}
+    for phone in "777", default:
+        old.update("k", lambda row, phone=phone: row.model_copy(update={"phone": phone}))
+        assert new.get("k").mobile == phone
+
+
+def test_renamed_field_is_not_replaced_by_a_default_that_varies(cluster):
+    old, new = renamed_with_alias(cluster, default_factory=lambda: uuid4().hex)
+    with pytest.raises(SerializationError, match=r"'phone' under the name 'mobile'"):
+        old.update("k", count_call)
+    assert new.get("k").mobile == "555"
 
 
 def test_class_with_the_field_may_clear_it(cluster):
