@@ -1,5 +1,6 @@
 """Decide whether a field can ever equal a value, so that `find` rejects a value of the wrong type."""
 
+from collections.abc import Sequence
 from datetime import time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -10,6 +11,7 @@ from uuid import UUID
 from streamlog.dates import date, datetime
 from streamlog.values.class_fields import has_fields
 from streamlog.values.foreign_types import is_same_class, python_scalar
+from streamlog.values.text_classes import is_text_instance, text_class_name
 
 _NUMBERS: Final = (bool, int, float, Decimal)
 _EQUAL_CLASSES: Final[dict[Any, tuple[type, ...]]] = {
@@ -18,15 +20,23 @@ _EQUAL_CLASSES: Final[dict[Any, tuple[type, ...]]] = {
     **dict.fromkeys((set, frozenset), (set, frozenset)),
 }
 """For each type, the classes whose instances can equal its own."""
+_OF_PYDANTIC: Final[dict[str, type]] = {
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+    "EmailStr": str,
+}
+"""The classes of pydantic that have no instances, with the class of their values."""
 
 
-def can_hold(annotation: Any, value: Any) -> bool:
+def can_hold(annotation: Any, value: Any, metadata: Sequence[Any] = ()) -> bool:
     """Return False if no value of a type equals `value`. Constraints do not count, and an unknown type holds anything."""
+    if isinstance(value, str) and any(getattr(item, "func", None) is str for item in metadata):
+        return True  # `AfterValidator(str)` keeps a URL as a string
     origin = get_origin(annotation)
     if origin is Union:
         return any(can_hold(member, value) for member in get_args(annotation))
     if origin is Annotated:
-        return can_hold(get_args(annotation)[0], value)
+        return can_hold(get_args(annotation)[0], value, get_args(annotation)[1:])
     if origin is Literal:
         return value in get_args(annotation)
     for wrapped in ("__value__", "__supertype__"):  # an alias or a NewType
@@ -49,7 +59,22 @@ def _is_possible(cls: type, value: Any) -> bool:
         return isinstance(value, dict)
     if has_fields(cls) and not issubclass(cls, tuple):
         return isinstance(value, cls) or is_same_class(type(value), cls)
+    if cls.__module__ in ("pydantic.types", "pydantic.networks"):
+        return _is_possible_in_pydantic(cls, value)
+    if text_class_name(cls):
+        return is_text_instance(value)
     return value is not None or cls in (Any, object)
+
+
+def _is_possible_in_pydantic(cls: type, value: Any) -> bool:
+    name = cls.__name__
+    if name in ("AwareDatetime", "NaiveDatetime") and isinstance(value, datetime):
+        return (value.utcoffset() is None) == (name == "NaiveDatetime")
+    if name in _OF_PYDANTIC:
+        return _is_possible(_OF_PYDANTIC[name], value)
+    if name.startswith("IPvAny"):
+        return is_text_instance(value)
+    return isinstance(value, cls) if cls.__module__ == "pydantic.networks" else value is not None
 
 
 def _is_possible_number(cls: Any, value: Any) -> bool:

@@ -77,7 +77,8 @@ class RowFields:
             known = f"; its fields are {', '.join(self._fields)}" if self._fields else ", or any other"
             message = f"the rows of {topic!r} have no field {name!r}{known}{did_you_mean(name, self._fields)}"
             raise ConfigError(message, option=name, value=value, allowed=list(self._fields), is_mistake=True)
-        if not any(can_hold(field.annotation, value) for field in fields) and not self._is_enum_value(value):
+        is_possible = any(can_hold(field.annotation, value, field.metadata) for field in fields)
+        if not is_possible and not self._is_enum_value(value):
             annotation = fields[0].annotation
             expected = annotation.__name__ if isinstance(annotation, type) else str(annotation)
             raise ConfigError(

@@ -5,6 +5,8 @@ import enum
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 
@@ -125,6 +127,32 @@ def test_search_that_can_match_nothing_is_refused_on_an_empty_table(cluster, fie
         table.find(**fields)
     with pytest.raises(ConfigError):
         cluster.transact(lambda transaction: transaction.find(table, **fields))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "stored", "wrong"),
+    [
+        (pydantic.HttpUrl, pydantic.HttpUrl("https://a.org/"), "https://a.org/"),
+        (pydantic.AnyUrl | None, pydantic.AnyUrl("s3://a/b"), 5),
+        (Annotated[pydantic.IPvAnyAddress, pydantic.AfterValidator(str)], "10.0.0.1", 5),
+        (pydantic.IPvAnyAddress, IPv4Address("10.0.0.1"), "10.0.0.1"),
+        (IPv4Address, IPv4Address("10.0.0.1"), "10.0.0.1"),
+        (Path, Path("a"), "a"),
+        (pydantic.AwareDatetime, NOON, NOON.replace(tzinfo=None)),
+        (pydantic.NaiveDatetime, NOON.replace(tzinfo=None), NOON),
+        (pydantic.PastDatetime, NOON.replace(year=2001), "2001-05-01T12:00:00Z"),
+        (pydantic.PastDate, date(2001, 5, 1), NOON),
+    ],
+    ids=str,
+)
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_value_that_a_model_would_convert_is_refused(cluster, annotation, stored, wrong):
+    cls = pydantic.create_model("Row", x=(annotation, ...))
+    table = declare(cluster, cls)
+    table.write(cls(x=stored), key=1)
+    assert keys(table.find(x=stored)) == [1]
+    with pytest.raises(ConfigError, match="cannot match x="):
+        table.find(x=wrong)
 
 
 def test_none_and_values_outside_a_constraint(cluster):
