@@ -46,7 +46,7 @@ def can_hold(annotation: Any, value: Any, metadata: Sequence[Any] = ()) -> bool:
     return not isinstance(cls, type) or _is_possible(cls, python_scalar(value))
 
 
-def _is_possible(cls: type, value: Any) -> bool:
+def _is_possible(cls: Any, value: Any) -> bool:
     if cls in _NUMBERS:
         return isinstance(value, Number) and _is_possible_number(cls, value)
     if cls is date:

@@ -79,7 +79,11 @@ class TableUpdate:
         try:
             while items := self.next_rows():
                 for key, row in items:
-                    result = self._function(key, row)
+                    try:
+                        result = self._function(key, row)
+                    except Exception as error:
+                        error.add_note(f"update_all() was at the row {key!r:.80} of {self._rows.topic!r}")
+                        raise
                     if iscoroutine(result):
                         result.close()
                         raise invalid_argument(
@@ -123,10 +127,9 @@ class TableUpdate:
         changes = []
         has_other_classes = self._rows.versions.has_others()
         for (key, old), result in zip(old_rows.items(), self._results, strict=True):
-            new = self._records.serialized(None if result is DELETE else result, decoded_keys[key], None)
-            if has_other_classes:
-                new = self._rows.with_foreign_fields(old, new)
-            if new.value != old.value:
+            own = self._records.serialized(None if result is DELETE else result, decoded_keys[key], None)
+            new = self._rows.with_foreign_fields(old, own) if has_other_classes else own
+            if new.value != old.value and not self._is_only_reordered(decoded_keys[key], old, own, new):
                 _, number, now_ms = self._writer.place(new, None, None)
                 # Between partitions, the later record wins.
                 timestamp_ms = max(
@@ -134,6 +137,13 @@ class TableUpdate:
                 )
                 changes.append(_Change(key, old, replace(new, partition=number, timestamp=timestamp_ms)))
         return changes
+
+    def _is_only_reordered(self, key: Any, old: Record, own: Record, new: Record) -> bool:
+        """Return whether a row differs only in the order of its sets. `own` lacks the fields of other classes."""
+        if new.value is None or len(new.value) != len(old.value) or sum(new.value) != sum(old.value):
+            return False
+        untouched = self._records.serialized(self._rows.value_of(old), key, None)
+        return own.value == untouched.value and sorted(new.value) == sorted(old.value)
 
     def _store(self, old_rows: dict[bytes, Record], changes: list[_Change], listing: Listing) -> list[bytes]:
         """Store the changes whose rows are unchanged. Return the keys of the rows that need a `RowUpdate`."""

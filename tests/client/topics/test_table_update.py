@@ -22,6 +22,7 @@ from streamlog.errors import (
     IllegalStateError,
     ReadOnlyError,
     RecordTooLargeError,
+    SerializationError,
     SqlError,
     UnsupportedOperationError,
 )
@@ -294,3 +295,23 @@ def test_killed_migration_with_concurrent_writers_and_compaction_equals_a_model(
         rows = dict(table.items())
     assert {key: row.count for key, row in rows.items()} == {key: model[key] for key in range(200)}
     assert {rows[key].version for key in range(150)} == {3}
+
+
+def test_order_of_a_set_is_no_change_but_that_of_a_list_or_dict_is(cluster):
+    row_type = tuple[set[int], list[int], dict[str, int]]
+    table = cluster.declare_topic("sets", key=int, value=row_type, table=True, partitions=2)
+    cluster.topic("sets").write(b'[[3,2,1],[1,2],{"a":1,"b":2}]', b"1")
+    assert table.update_all(lambda key, row: row) == 0
+    assert table.update_all(lambda key, row: (row[0], [2, 1], row[2])) == 1
+    assert table.update_all(lambda key, row: (*row[:2], {"b": 2, "a": 1})) == 1
+
+
+def test_exception_of_the_function_names_the_row(cluster):
+    with pytest.raises(ZeroDivisionError, match=r"update_all.* row 7 of 't'"):
+        filled(cluster).update_all(lambda key, row: Row(1 // (key - 7)))
+
+
+def test_write_of_delete_suggests_none(cluster):
+    table = filled(cluster, 1)
+    with pytest.raises(SerializationError, match="write None"):
+        table.write(DELETE, key=0)
