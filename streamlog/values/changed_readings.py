@@ -23,9 +23,10 @@ class ChangedReading(NamedTuple):
 
 
 class ChangedReadings:
-    """The comparison of the last class with a new one."""
+    """The comparison of an earlier class with a new one. Without `finds_renames`, it compares only the defaults."""
 
-    def __init__(self, last: Encoding, own: Encoding) -> None:
+    def __init__(self, last: Encoding, own: Encoding, *, finds_renames: bool) -> None:
+        self.finds_renames = finds_renames
         self._old_types = comparable_types(last, own)
         self._new_types = comparable_types(own, last)
         self._changes: dict[tuple[int, int], list[ChangedReading]] = {}
@@ -78,7 +79,8 @@ class ChangedReadings:
     def _changes_of(self, old: Accepted, new: Accepted) -> list[ChangedReading]:
         """Return the changes between two versions of a class, without those of nested ones."""
         if (pair := (id(old.fields), id(new.fields))) not in self._changes:
-            self._changes[pair] = list(self._find_changes(old, new))
+            changes = self._find_changes(old, new)
+            self._changes[pair] = [own for own in changes if self.finds_renames or not own.is_rename]
         return self._changes[pair]
 
     def _find_changes(self, old: Accepted, new: Accepted) -> Iterator[ChangedReading]:

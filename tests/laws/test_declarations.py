@@ -277,7 +277,7 @@ def test_sql_has_the_default_of_the_class_that_was_declared_last(cluster, kind, 
     old = kind({"x": int})
     factories = {1: lambda: 1, 2: lambda: 2, 3: lambda: 3}
     topic = declare(cluster, old)
-    for default in restarts:  # a record without the field would make a new default an error
+    for default in sorted(set(restarts)):  # a record without the field would make a new default an error
         declare(cluster, kind({"x": int}, y=(int, factories[default])))
     topic.write(old(x=0))
     for default in restarts:

@@ -4,10 +4,11 @@ declaration                          reads                             is reject
 the first one of an existing topic   the oldest and newest records     any of them that it cannot read
 a class that may be narrower         all records                       one that an earlier class could have written
 a changed default, a possible rename all records                       one that the last class reads differently
-any other, or a stored class         nothing
+a stored class, after an older one   the records since then            the same
+any other                            nothing
 
-A row of a table is live until it is replaced or expires. If only queues read a topic, a job is live until it is
-finished. Scheduled and failed jobs are live too.
+A row of a table is live until it is replaced or expires, and the table's readers have passed it. If only queues read a
+topic, a job is live until it is finished. Scheduled and failed jobs are live too.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -38,9 +39,11 @@ lazy from streamlog.client.reading.latest import is_row
 lazy from streamlog.client.reading.log_follower import LogFollower, stable_ranges
 lazy from streamlog.client.reading.record_decoder import records_in
 lazy from streamlog.client.reading.retention_limits import RetentionLimits
-lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.cluster_clients import ClusterClients, admin_of
+lazy from streamlog.client.services.flow_registry import components
 lazy from streamlog.client.services.letters import ERROR_HEADER
 lazy from streamlog.columns import Columns
+lazy from streamlog.core.table_holds import TableReader
 lazy from streamlog.files.change_headers import is_change, is_truncation
 lazy from streamlog.files.declared_input import DeclaredInput
 lazy from streamlog.record import Record
@@ -57,6 +60,11 @@ SAMPLE_BYTES: Final = 16 * 2**20
 _UNCHECKED: Final = ("bytes", "custom")
 """The formats that are not tried. The custom serde of a writer need not be able to read."""
 _OVERRIDE: Final = "If no such records matter, declare the topic once with replace=True"
+_BACKFILL: Final = ". To correct the rows, declare a class that reads them, and call update_all"
+_REMOVAL: Final = (
+    ". To remove a field from them, declare a class that ignores extra fields, with replace=True, and call "
+    "update_all(lambda key, row: row)"
+)
 
 
 def check_records(cluster: ClusterClients, topic: str, formats: Formats, declaration: Declaration) -> None:
@@ -64,14 +72,14 @@ def check_records(cluster: ClusterClients, topic: str, formats: Formats, declara
     sides = [_Side(cluster, topic, formats, declaration, name) for name in ("key", "value")]
     if not (sides := [side for side in sides if side.is_checked]):
         return
-    check = _Check(cluster, topic, formats, sides)
+    check = _Check(cluster, topic, formats, declaration, sides)
     try:
         problem = check.sample_problem() if declaration.is_first else check.any_problem()
     except StreamlogError as error:
         if error.retriable and not declaration.is_first:
             raise
         problem = None
-        if declaration.is_first:  # a writer may lack the permission to read
+        if declaration.is_first or not declaration.is_new:  # a writer may lack the permission to read
             Logger("streamlog.topics").log(INFO, "the records of topic %r were not checked: %s", topic, error)
         else:
             reason = (
@@ -85,11 +93,19 @@ def check_records(cluster: ClusterClients, topic: str, formats: Formats, declara
 class _Check:
     """The search for a record that is a problem for one declaration."""
 
-    def __init__(self, cluster: ClusterClients, topic: str, formats: Formats, sides: list[_Side]) -> None:
+    def __init__(
+        self,
+        cluster: ClusterClients,
+        topic: str,
+        formats: Formats,
+        declaration: Declaration,
+        sides: list[_Side],
+    ) -> None:
         self._cluster = cluster
         self._topic = topic
         self._formats = formats
         self._sides = sides
+        self._declaration = declaration
         self._latest: dict[int, dict[bytes | None, int]] = {}
         """The last offset of each key, in the partitions of a table that have a record with a problem."""
 
@@ -102,15 +118,27 @@ class _Check:
 
     def any_problem(self) -> str | None:
         """Describe the first problem of any record."""
-        with closing(self._records(starts=self._finished.starts if self._finished else {})) as records:
+        starts = dict(self._finished.starts if self._finished else {})
+        for number in () if self._declaration.is_new else range(len(self._cluster.topic(self._topic))):
+            starts[number] = max(starts.get(number, 0), self._declaration.recheck_start(number))
+        with closing(self._records(starts=starts)) as records:
             return self._problem(records, self._jobs())
 
     def _problem(self, records: Iterable[Record], jobs: Iterable[tuple[str, Record]]) -> str | None:
         for job, record in chain((("", record) for record in records), jobs):
             for side in self._sides:
-                if (problem := side.problem(record)) and (job or self._is_live(record)):
-                    position = job or f"record {record.offset} of {record.topic}-{record.partition}"
+                if not (problem := side.problem(record)):
+                    continue
+                position = job or f"record {record.offset} of {record.topic}-{record.partition}"
+                if job or self._is_live(record):
                     return f"the {side.name} of {position} {problem}"
+                for reader in self._readers:
+                    if reader.offset(record.partition) <= record.offset:
+                        return (
+                            f"{reader.kind} {reader.name!r} has yet to read {position}, an outdated row that this "
+                            f"class would reject or misread. Run the {reader.kind} with the earlier class until it "
+                            "has caught up, or delete it"
+                        )
         return None
 
     def _quoted_keys(self, sample: Sequence[Record]) -> str | None:
@@ -158,6 +186,16 @@ class _Check:
     def _expired(self) -> range:
         return RetentionLimits(self._cluster, self._topic).expired_times()
 
+    @cached_property
+    def _readers(self) -> list[TableReader]:
+        """The readers that get a table's replaced rows too, and decode them with a class."""
+        if not self._formats.is_table or self._declaration.is_first:
+            return []
+        readers = [hold.reader for hold in admin_of(self._cluster).holds([self._topic]).get(self._topic, ())]
+        with suppress(StreamlogError):  # Kafka has no holds, and this user may not list its groups
+            readers += _kafka_groups(self._cluster, self._topic) if is_remote(self._cluster) else ()
+        return [reader for reader in readers if reader.kind not in ("query", "sink")]
+
     def _is_live(self, record: Record) -> bool:
         if not self._formats.is_table:
             return self._finished is None or not self._finished.has(record)
@@ -188,10 +226,14 @@ class _Side:
             if not is_widening(old, own)
         ]
         self._is_first = declaration.is_first
-        last: Encoding | None = getattr(declaration.last, name, None)
-        # Without accepted types, a description does not have all defaults.
-        readings = ChangedReadings(last, own) if last and last.accepted and own.accepted else None
-        self._readings = readings if readings and readings.are_possible else None
+        self._declaration = declaration
+        previous: list[Encoding] = [getattr(other, name) for other in declaration.previous]
+        readings = [
+            ChangedReadings(old, own, finds_renames=old is previous[-1])
+            for old in previous
+            if old.accepted and own.accepted  # otherwise a description does not have all defaults
+        ]
+        self._readings = [own for own in readings if own.are_possible]
         self._is_table = formats.is_table
         self.is_checked = own.format not in _UNCHECKED and bool(
             self._is_first or self._writers or self._readings
@@ -217,12 +259,18 @@ class _Side:
         return self._changed_reading(record)
 
     def _changed_reading(self, record: Record) -> str | None:
-        if self._readings is None or (data := getattr(record, self.name)) is None:
+        if not self._readings or (data := getattr(record, self.name)) is None:
             return None
         with suppress(*UNDECODABLE, DeserializationError):  # a stray record
-            if change := self._readings.first_in(self._plain(data)):
-                rewritten = self._plain(self._codec.serialize(self._decode(record)))
-                return _described(change, self._is_table, self._readings.first_in(rewritten) == change)
+            is_recent = record.offset >= self._declaration.recheck_start(record.partition)
+            for readings in self._readings:
+                if (is_recent or readings.finds_renames) and (change := readings.first_in(self._plain(data))):
+                    rewritten = self._plain(self._codec.serialize(self._decode(record)))
+                    omits_defaults = readings.first_in(rewritten) == change
+                    if (
+                        self._declaration.is_new or not omits_defaults
+                    ):  # or else the class may have written the record
+                        return _described(change, self._is_table, omits_defaults)
         return None
 
     def _unreadable(self, record: Record) -> str | None:
@@ -243,12 +291,16 @@ class _Side:
         if (data := getattr(record, self.name)) is None:
             return None
         advice = "Let the class accept the old values, and give a new field a default"
+        backfill = _BACKFILL if self._is_table and self.name == "value" else ""
         if self.name == "key" and self._is_first:
             advice = f"Declare the format that the keys have, key={_key_format(data)!r}"
         try:
             read = self._decode(record)
         except DeserializationError as error:
-            return f"cannot be read: {' '.join(str(error.__cause__ or error).split()):.400}. {advice}"
+            reason = " ".join(str(error.__cause__ or error).split())
+            if backfill and any(own.forbids_extra for own in self._types):
+                backfill += _REMOVAL
+            return f"cannot be read: {reason:.400}. {advice}{backfill}"
         if self._is_row_key and self._is_first:
             with suppress(TypeError, ValueError, StreamlogError):
                 if (written := (self._codec.serialize_key or self._codec.serialize)(read)) != data:
@@ -257,7 +309,7 @@ class _Side:
             return (
                 f"lacks {', '.join(map(repr, names))}, whose default factory would give another value at each read, "
                 "and none in SQL. Give the field a constant default, such as None, and set its value when you create "
-                "a record. A constant default is stored with the topic, so it must not be a secret"
+                f"a record. A constant default is stored with the topic, so it must not be a secret{backfill}"
             )
         return None
 
@@ -282,6 +334,15 @@ class _Side:
         return field.default_is_external or any(
             own.kind == "date" for own in alternatives(field.type, self._types)
         )
+
+
+def _kafka_groups(cluster: ClusterClients, topic: str) -> Iterator[TableReader]:
+    """Yield the groups that have committed an offset in a topic."""
+    kinds = {own.group: own.kind for own in components(cluster).values()}
+    for name in cluster.groups:
+        committed = cluster.consumer_group(name).offsets()
+        if offsets := {tp.partition: offset for tp, offset in committed.items() if tp.topic == topic}:
+            yield TableReader(kinds.get(name, "group"), name, name, offsets)
 
 
 def _described(change: ChangedReading, is_table: bool, omits_defaults: bool) -> str:

@@ -8,6 +8,7 @@ The topic of `flow_registry` has these JSON records for each topic ID:
     topic:NAME:ID:import           the `FirstImport` of a source
     topic:NAME:ID:options          the `option_edits` of its declarations
     topic:NAME:ID:limits           their `stated_retention`
+    topic:NAME:ID:recheck:NEW:OLD  the end offsets at which the class OLD was declared again, until NEW is checked
 
 Writers only add records, and readers merge them, so concurrent writers lose nothing. A topic that is created again
 has a new ID, and so no description.
@@ -15,7 +16,7 @@ has a new ID, and so no description.
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import takewhile
+from itertools import combinations, takewhile
 from typing import Final
 lazy from hashlib import sha256
 
@@ -32,11 +33,13 @@ from streamlog.errors import (
     PolicyViolationError,
     ReadOnlyError,
     StoreFullError,
+    StreamlogError,
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
 from streamlog.values.descriptions import Description, contradiction, is_same_declaration, merged
 from streamlog.values.shapes import ANY
+lazy from streamlog.client.reading.log_follower import stable_ranges
 lazy from streamlog.client.services.cluster_clients import ClusterClients
 lazy from streamlog.client.services.flow_registry import latest_values, write_values
 lazy from streamlog.files.source_tables import SourceTable
@@ -49,6 +52,7 @@ _OPTIONS: Final = b"options"
 _LIMITS: Final = b"limits"
 _STRAYS: Final = b"strays"
 _IMPORT: Final = b"import"
+_RECHECK: Final = b"recheck:"
 
 
 class FirstImport(msgspec.Struct, frozen=True):
@@ -70,7 +74,7 @@ def _decoded(records: dict[bytes, bytes]) -> Iterator[tuple[Description, set[byt
     Storage format 4 had the accepted types of each class in an array, under the key of the rest and a further digest.
     """
     for key, value in records.items():
-        if key in (_OPTIONS, _LIMITS, _IMPORT):
+        if key in (_OPTIONS, _LIMITS, _IMPORT) or key.startswith(_RECHECK):
             continue
         arrays = [other for other in records if other.startswith(key + b":")]
         with suppress(msgspec.DecodeError):
@@ -122,6 +126,16 @@ class _Stored:
     def tables(self) -> list[SourceTable]:
         """The tables that a database source copies."""
         return msgspec.json.decode(self.values.get(_TABLES, b"[]"), type=list[SourceTable])
+
+    @property
+    def rechecks(self) -> dict[bytes, tuple[Description, Description]]:
+        """Each pair of an older and a later class, by the key that requests another check of the later one."""
+        classes = [(max(keys), own) for own, keys in self._entries if own.is_declared and not own.repetition]
+        return {
+            b"%b%b:%b" % (_RECHECK, new_key, old_key): (old, new)
+            for (old_key, old), (new_key, new) in combinations(classes, 2)
+            if old != new
+        }
 
     def _records(self) -> dict[bytes | None, bytes | None]:
         try:
@@ -330,10 +344,15 @@ def store_stray_partitions(cluster: ClusterClients, topic: str, numbers: list[in
 class Declaration:
     """A call of `declare_topic` among the stored declarations of its topic.
 
+    A class is checked when it is new. It is checked again after an older class has been declared, as in a rollback,
+    because that program may have written records that the first check would have rejected.
+
     Attributes:
         own: Its description.
         earlier: The declarations whose records it has yet to be checked against.
-        last: The newest declaration, if this one is new and has to read the records as that one does.
+        previous: The declarations whose defaults it must keep for the records that lack a field, oldest first. The
+            last is its predecessor, from which it may have renamed a field.
+        is_new: Whether it has not been stored before.
         is_first: Whether the topic has had no declaration, so that its records can be anything.
         merged: The combination of all declarations, including this one.
 
@@ -354,11 +373,32 @@ class Declaration:
         untyped = [other for other in similar if other == own.outline()]
         self._replaced = self._stored.descriptions if replaces else untyped
         self.is_first = not (known or replaces)
-        self.earlier = [] if own in known or untyped else similar or known
-        self.last = known[-1] if self.earlier else None
+        self.is_new = own not in known
+        self._rechecks = rechecks = self._stored.rechecks
+        values = self._stored.values
+        self._due = [
+            key for key, (_, new) in rechecks.items() if key in values and (self.is_new or new == own)
+        ]
+        self._returned_at = [msgspec.json.decode(values[key], type=dict[int, int]) for key in self._due]
+        returned = [rechecks[key][0] for key in self._due]
+        before = list(takewhile(own.__ne__, known))
+        if not self.is_new:
+            self.earlier = returned
+        elif untyped:
+            self.earlier = []
+        else:  # a class that ignores extra fields has let those of any earlier one pass
+            self.earlier = [
+                other for other in similar if _forbids_extra(other) >= _forbids_extra(own)
+            ] or known
+        start = min(map(before.index, returned), default=-1) if self.earlier else len(before)
+        self.previous = before[start:]
         self.merged = merged([*known, own])
         if not replaces:
             self._check(self._stored)
+
+    def recheck_start(self, partition: int) -> int:
+        """Return the first offset that an older class may have written since it was declared again."""
+        return min((ends.get(partition, 0) for ends in self._returned_at), default=0)
 
     def store(self) -> None:
         """Store the description. Raise TopicAlreadyExistsError if another process has just contradicted it."""
@@ -370,6 +410,19 @@ class Declaration:
             self._stored.write([own, copy], [*self._replaced, *copies])
         elif self._stored.write([own], self._replaced) and (self.earlier or self.is_first):
             self._check(_Stored(self._cluster, self._topic))  # the order of the log decides between the two
+        self._store_rechecks()
+
+    def _store_rechecks(self) -> None:
+        """Note that this class has passed its check, and that the later ones need another. A new class ends them all."""
+        changes: dict[bytes, bytes | None] = dict.fromkeys(self._due)
+        later = [key for key, (old, _) in self._rechecks.items() if old == self.own and not self.is_new]
+        with suppress(StreamlogError):  # a stored class starts without a leader, or the permission to read
+            if added := [key for key in later if key not in self._stored.values]:
+                spans = stable_ranges(backend_of(self._cluster).topic_views(self._topic)[1])
+                ends = {number: span.stop for number, span in spans.items()}
+                changes |= dict.fromkeys(added, msgspec.json.encode(ends))
+            if changes:
+                _Stored(self._cluster, self._topic, warns=False).store(changes)
 
     def _check(self, stored: _Stored) -> None:
         """Withdraw and reject the declaration if it contradicts one that was stored before it."""
@@ -381,6 +434,10 @@ class Declaration:
                     "replace=True to store the new description, which leaves the existing records as they are",
                     topic=self._topic,
                 )
+
+
+def _forbids_extra(description: Description) -> bool:
+    return description.value is not None and any(own.forbids_extra for own in description.value.types)
 
 
 def copy_description(source: ClusterClients, topic: str, target: ClusterClients, target_topic: str) -> None:

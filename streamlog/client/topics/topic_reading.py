@@ -453,7 +453,10 @@ class TopicReading:
         return distinct
 
     def _one_by_one(self, records: Iterable[Record]) -> Iterator[Batch]:
-        return decoded_singly(self._decoder, records, 'to skip it, pass on_error="skip"')
+        remedy = 'to skip it, pass on_error="skip"'
+        if self._decoder.formats.is_table:
+            remedy += f"; to remove the rows that were replaced, run `streamlog topics compact {self._decoder.topic}`"
+        return decoded_singly(self._decoder, records, remedy)
 
 
 def _is_busy_after(part: Columns, time_ms: int) -> bool:

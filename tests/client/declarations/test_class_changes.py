@@ -2,13 +2,19 @@
 
 from dataclasses import field, make_dataclass, replace
 from decimal import Decimal
+from itertools import pairwise, product
+from uuid import UUID, uuid4
 
 import msgspec
 import pydantic
 import pytest
 
 import streamlog
-from streamlog.errors import SqlError, TopicAlreadyExistsError
+from streamlog import Streams
+from streamlog.client.declarations import declaration_checks
+from streamlog.client.services.cluster_clients import admin_of
+from streamlog.client.services.flow_registry import end_offset
+from streamlog.errors import DeserializationError, SqlError, TopicAlreadyExistsError
 from streamlog.testing import MovingClock
 
 
@@ -140,6 +146,133 @@ def test_events_keep_their_defaults_and_names(cluster, change, kept):
     declare(cluster, dataclass(a=(str, ""), vat=(int, 19)), table=False)
     with pytest.raises(TopicAlreadyExistsError, match=f"Keep the old {kept}.*changes the old records too"):
         declare(cluster, dataclass(**change), table=False)
+
+
+First, Optional = dataclass(), dataclass(token=(UUID | None, None))
+Required = make_dataclass("Invoice", [("net", int), ("token", UUID)])
+Generated = make_dataclass("Invoice", [("net", int), ("token", UUID, field(default_factory=uuid4))])
+
+
+def backfill(cluster):
+    declare(cluster, Optional).update_all(lambda key, row: replace(row, token=row.token or uuid4()))
+
+
+@pytest.mark.parametrize(("old", "new"), [(First, Required), (Optional, Required), (First, Generated)])
+def test_class_is_checked_again_after_an_older_one_has_started(cluster, old, new):
+    declare(cluster, First).write(First(1), key="a")
+    backfill(cluster)
+    declare(cluster, new)
+    declare(cluster, old).write(old(2), key="b")
+    for _ in range(2):
+        with pytest.raises(TopicAlreadyExistsError, match=r"token.*update_all"):
+            declare(cluster, new)
+    backfill(cluster)
+    table = declare(cluster, new)
+    assert len(table.find(token=table.get("b").token)) == 1
+
+
+@pytest.mark.parametrize("next_fields", [{}, {"note": (int, 0)}])
+@pytest.mark.parametrize("was_declared", [False, True])
+def test_changed_default_is_found_after_a_rollback(cluster, next_fields, was_declared):
+    old, new = dataclass(vat=(int, 19)), dataclass(vat=(int, 21), **next_fields)
+    for cls in First, old, dataclass(vat=(int, 21)), *[new] * was_declared:
+        declare(cluster, cls)
+    declare(cluster, First).write(First(1), key="a")
+    with pytest.raises(TopicAlreadyExistsError, match="from 19 to 21"):
+        declare(cluster, new)
+    declare(cluster, old).update_all(unchanged)
+    assert declare(cluster, new).get("a").vat == 19
+
+
+def test_workers_of_two_releases_restart_in_any_order(cluster):
+    releases = [
+        (dataclass(phone=(str, "")), {"phone": "555"}),
+        (dataclass(), {}),
+        (dataclass(fax=(str, ""), vat=(int, 19)), {}),
+        (struct(True, fax=(str, ""), vat=(int, 21)), {}),
+        (dataclass(fax=(str, "")), {}),
+    ]
+    declare(cluster, releases[0][0])
+    for number, pair in enumerate(pairwise(releases)):
+        for order in product((0, 1), repeat=3):
+            for index in 1, *order, 0:
+                cls, values = pair[index]
+                declare(cluster, cls).write(cls(1, **values), key=f"{number} {index}")
+        if number == 1:
+            declare(cluster, pair[1][0]).update_all(unchanged)
+
+
+def test_repeated_declaration_reads_and_writes_nothing(cluster, monkeypatch):
+    for cls in Optional, Required, Optional, Required:
+        declare(cluster, cls)
+    monkeypatch.delattr(declaration_checks, "_Side")
+    for cls, writes in (Required, 0), (Optional, 1), (Optional, 0):
+        before = end_offset(cluster)
+        declare(cluster, cls)
+        assert end_offset(cluster) == before + writes
+
+
+def test_lookup_names_a_backfill_if_the_old_program_is_still_writing(cluster):
+    old, new = declare(cluster, Optional), declare(cluster, Required)
+    old.write(Optional(1), key="a")
+    with pytest.raises(DeserializationError, match="update_all"):
+        new.find(net=2)
+    backfill(cluster)
+    assert new.find(net=2) == []
+
+
+def run_reader(cluster, kind, table):
+    seen = []
+    if kind == "application":
+        app = Streams(cluster, "audit")
+        app.stream(table).peek(seen.append)
+        app.run(stop_at_end=True)
+    else:
+        reader = cluster.consumer_group if kind == "group" else cluster.share_group
+        reader("audit", [table]).run(lambda record: seen.append(record.value), stop_at_end=True)
+    return seen
+
+
+@pytest.mark.parametrize("new", [Required, Generated])
+@pytest.mark.parametrize("kind", ["group", "queue", "application"])
+def test_replaced_row_counts_until_its_readers_have_read_it(cluster, kind, new):
+    first = declare(cluster, First)
+    first.write(First(1), key="a")
+    run_reader(cluster, kind, first)
+    first.write(First(2), key="a")
+    backfill(cluster)
+    with pytest.raises(TopicAlreadyExistsError, match=f"{kind} 'audit' has yet to read.*earlier class"):
+        declare(cluster, new)
+    run_reader(cluster, kind, declare(cluster, Optional))
+    table = declare(cluster, new)
+    table.write(row := new(3, uuid4()), key="a")
+    assert run_reader(cluster, kind, table) == [row]
+
+
+def test_compaction_lets_new_readers_pass_a_replaced_row(cluster):
+    declare(cluster, First).write(First(1), key="a")
+    backfill(cluster)
+    table = declare(cluster, Required)
+    with pytest.raises(DeserializationError, match="streamlog topics compact t`"):
+        list(table.read())
+    with pytest.raises(DeserializationError):
+        run_reader(cluster, "group", table)
+    cluster.consumer_group("audit").delete()
+    admin_of(cluster).compact("t")
+    assert (
+        [record.value for record in table.read()] == run_reader(cluster, "group", table) == [table.get("a")]
+    )
+
+
+def test_field_is_removed_from_a_class_that_forbids_extra_ones(cluster):
+    old, new = model(__config__={"extra": "forbid"}, fax=(str, "")), model(__config__={"extra": "forbid"})
+    declare(cluster, old).write(old(net=1, fax="555"), key="a")
+    for _ in range(2):
+        with pytest.raises(TopicAlreadyExistsError, match=r"ignores extra fields.*replace=True.*update_all"):
+            declare(cluster, new)
+        declare(cluster, model()).update_all(unchanged)
+    declare(cluster, model(), replace=True).update_all(unchanged)
+    assert declare(cluster, new).get("a") == new(net=1)
 
 
 Confirm, Remind, Survey = dataclass("Confirm"), dataclass("Remind"), dataclass("Survey")
