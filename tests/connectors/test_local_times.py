@@ -1,7 +1,9 @@
 """Times without a zone, on a machine that is not in UTC."""
 
+import os
 import time
 from datetime import UTC, datetime
+from unittest import mock
 
 import pytest
 
@@ -13,9 +15,8 @@ pytestmark = pytest.mark.posix("time.tzset")
 
 
 @pytest.fixture(autouse=True)
-def five_hours_behind(monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setenv("TZ", "EST5")
+def five_hours_behind():
+    with mock.patch.dict(os.environ, TZ="EST5"):
         time.tzset()
         yield
     time.tzset()
@@ -55,8 +56,8 @@ def test_line_that_was_stored_without_a_zone_stays_as_written(cluster):
     assert [time.hour for time in row] == [10, 15]
 
 
-def test_rule_without_a_name_and_the_repeated_hour(cluster, tmp_path, monkeypatch):
-    monkeypatch.setenv("TZ", "AAA5BBB,M3.2.0,M11.1.0")
+def test_rule_without_a_name_and_the_repeated_hour(cluster, tmp_path):
+    os.environ["TZ"] = "AAA5BBB,M3.2.0,M11.1.0"  # `five_hours_behind` restores it
     time.tzset()
     times = "01-05 10:00", "11-01 01:50", "11-01 01:10"
     (tmp_path / "a.log").write_text("".join(f"2026-{at}:00 INFO up\n" for at in times))

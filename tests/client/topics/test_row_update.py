@@ -28,7 +28,7 @@ from streamlog.runtime.clock import ManualClock
 from tests.support.backend_kinds import cluster_of_kind
 from tests.support.named_warnings import warnings_as_errors
 from tests.support.open_transactions import OtherTransaction
-from tests.support.waiting import all_others_wait, until
+from tests.support.waiting import all_others_wait, ignore_threads_of_others, until
 
 
 def declare(cluster, value=int, key=str, **options):
@@ -207,6 +207,7 @@ def test_updates_are_applied_once_across_elections():
 @pytest.mark.exclusive("it cuts a link between brokers")
 @pytest.mark.parametrize("partitions", [2, 5])
 def test_unreplicated_update_is_not_overwritten_even_if_the_key_moves(partitions):
+    ignore_threads_of_others()
     with streamlog.open(":memory:", brokers=3) as cluster, ThreadPoolExecutor() as pool:
         table = declare(cluster, replication_factor=3)
         partition = table[table.write(0, key="a").partition]
