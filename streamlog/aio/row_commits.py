@@ -60,8 +60,13 @@ async def update_rows(workers: Workers, records: TopicRecords, function: Callabl
     try:
         while items := await steps.run(update.next_rows):
             for key, row in items:
-                result = function(key, row)
-                update.propose(key, await result if isawaitable(result) else result)
+                try:
+                    result = function(key, row)
+                    result = await result if isawaitable(result) else result
+                except Exception as error:
+                    update.name_row(error, key)
+                    raise
+                update.propose(key, result)
         return update.count
     finally:
         update.close()

@@ -82,7 +82,7 @@ class TableUpdate:
                     try:
                         result = self._function(key, row)
                     except Exception as error:
-                        error.add_note(f"update_all() was at the row {key!r:.80} of {self._rows.topic!r}")
+                        self.name_row(error, key)
                         raise
                     if iscoroutine(result):
                         result.close()
@@ -97,6 +97,10 @@ class TableUpdate:
     def next_rows(self) -> list[tuple[Any, Any]]:
         """Store the proposed rows, and return the next keys and rows. The list is empty at the end."""
         return next(self._steps, [])
+
+    def name_row(self, error: Exception, key: Any) -> None:
+        """Add the key of the row to an exception of the function."""
+        error.add_note(f"update_all() was at the row {key!r:.80} of {self._rows.topic!r}")
 
     def propose(self, key: Any, result: Any) -> None:
         """Accept the function's result for the next row, without blocking. Raise ConfigError for None."""

@@ -315,3 +315,17 @@ def test_write_of_delete_suggests_none(cluster):
     table = filled(cluster, 1)
     with pytest.raises(SerializationError, match="write None"):
         table.write(DELETE, key=0)
+
+
+def test_exception_of_a_coroutine_names_its_row():
+    async def fail(key, row):
+        raise KeyError("currency")
+
+    async def main():
+        async with aio.open(":memory:") as cluster:
+            table = await cluster.declare_topic("t", key=str, value=int, table=True, partitions=2)
+            await table.write(1, key="a")
+            with pytest.raises(KeyError, match="at the row 'a' of 't'"):
+                await table.update_all(fail)
+
+    asyncio.run(main())
