@@ -59,7 +59,7 @@ class Export:
                 if problem := self._context.workers.status_of(entry.name).skipped.get(topic):
                     [warning] = QueryStatus(skipped={topic: problem}).warnings(entry)
                     return (
-                        f"{warning.message}. Correct the input and run REBUILD {entry.name}. To accept such "
+                        f"{warning.message}. Correct the row or the query, and run REBUILD {entry.name}. To accept such "
                         f"records instead, run RESUME {entry.name} WITH (dead_letters='{topic}')"
                     )
         return None

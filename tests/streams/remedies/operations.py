@@ -50,3 +50,24 @@ def export_of_a_stopped_query(shop, stopped, way):
     else:
         cluster.sql("SELECT * FROM totals")
     assert {key: row["n"] for key, row in latest(cluster, "totals").items()} == totals(shop.sales)
+
+
+@follows("Correct the row or the query", ways="row query accept")
+def export_of_a_view_that_has_skipped_a_record(shop, way):
+    def omission():
+        export = Export(shop.cluster, ["total"])
+        export.catch_up()
+        return export.omission()
+
+    view = "CREATE OR REPLACE TABLE total AS SELECT SUM({}(x AS INT)) AS n FROM s"
+    source = "TABLE s (id STRING PRIMARY KEY" if way == "row" else "STREAM s (id STRING KEY"
+    shop.sql(f"CREATE {source}, x STRING) WITH (partitions=2); {view.format('CAST')}")
+    shop.sql("INSERT INTO s VALUES ('a', '3'), ('b', 'about 4')")
+    shop.messages.append(message := omission())
+    if way == "accept":
+        shop.sql(quoted(message, r"RESUME .*"))
+    else:
+        shop.sql("INSERT INTO s VALUES ('b', '4')" if way == "row" else view.format("TRY_CAST"))
+        shop.sql(quoted(message, r"REBUILD \w+"))
+    assert omission() is None
+    assert list(shop.sql("SELECT n FROM total")) == [(7 if way == "row" else 3,)]
