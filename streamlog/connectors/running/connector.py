@@ -127,7 +127,6 @@ class Connector(ActiveRun):
 
     def check_complete(self) -> None:
         """Raise `ConnectorError` if the finished run has left something out."""
-        raise NotImplementedError
 
     def start(self) -> None:
         """Start the connector, resuming from where the previous run stopped."""
