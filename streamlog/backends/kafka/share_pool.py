@@ -170,7 +170,7 @@ class SharePool:
 
     def fill(self) -> None:
         """Fetch without waiting, if all jobs are acknowledged."""
-        if not self._unacknowledged:
+        if not self._unacknowledged and self.error is None:  # a run that ends would waste their deliveries
             self._poll()
 
     def _poll(self) -> None:

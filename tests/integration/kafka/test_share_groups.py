@@ -18,6 +18,7 @@ import streamlog.aio
 from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
 from streamlog import errors
 from streamlog.client.queues.failed_jobs import failed_names, retry_failed
+from streamlog.errors import UnsupportedOperationError
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
 from tests.spec.share_rules import (
     RULES,
@@ -175,11 +176,13 @@ def test_copies_fit_the_topic_and_fail_separately(world):
     assert world.rest() == [(number, 1 + (number == 9)) for number in range(1, 50)]
 
 
-def test_uncopied_jobs_run_within_the_limit(world):
+def test_uncopied_jobs_end_the_run_at_their_limit_and_are_kept_as_failed(world):
     jobs, seen = world.queue(12, delivery_count_limit=2, record_lock_duration_ms=SHORT_LOCK_MS), []
     world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
-    jobs.run(lambda job: (seen.append(job), world.pass_time(0.3)), workers=1, stop_at_end=True)
-    assert counts(seen) == [(number, 1) for number in range(12)]
+    with pytest.raises(UnsupportedOperationError, match="cannot copy a job"):
+        jobs.run(lambda job: (seen.append(job), world.pass_time(0.3)), workers=1, stop_at_end=True)
+    assert world.rest() == []
+    assert sorted([*(job.value for job in seen), *(job.value for job in jobs.failed())]) == list(range(12))
 
 
 def test_uncopied_job_is_retried_and_then_kept_as_failed(world, caplog):
