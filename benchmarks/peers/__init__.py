@@ -1,8 +1,8 @@
 """The stream processors that `benchmarks.streams` compares with. Each runs in its own environment."""
 
 import json
+import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 from benchmarks import jars
@@ -14,8 +14,10 @@ REQUIREMENTS = {
         "pathway==0.33.0",
         "opentelemetry-api==1.27.0",
     ],  # Pathway fails to start with later versions.
-    "quix": ["quixstreams==3.28.1"],
+    "quix": ["quixstreams==3.28.2"],
 }
+PYTHONS = {"bytewax": "python3.12", "pathway": "python3.14", "quix": "python3.14"}
+"""The newest Python for which each peer and its dependencies have builds."""
 INSTALL_SECONDS = 900
 
 
@@ -25,8 +27,10 @@ def _environment(peer: str) -> Path:
     python = path / "bin" / "python"
     done = path / "INSTALLED"
     if not done.exists():
+        if (base := shutil.which(PYTHONS[peer])) is None:
+            raise UnavailableError(f"{peer} needs {PYTHONS[peer]} on the PATH")
         commands = [
-            [sys.executable, "-m", "venv", str(path)],
+            [base, "-m", "venv", str(path)],
             # Use uv, because pip takes minutes to resolve these dependencies.
             [str(python), "-m", "pip", "install", "-q", "uv"],
             [str(python), "-m", "uv", "pip", "install", "-q", "--python", str(python), *REQUIREMENTS[peer]],
