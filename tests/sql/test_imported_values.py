@@ -286,9 +286,7 @@ def test_view_joins_a_string_with_an_imported_value(cluster, csv, string, equal,
         query = f"SELECT v.n, s.amount FROM visits v JOIN sales s ON {condition}"
         assert both_ways(cluster, query, "TABLE") == [(5, 9)]
     cluster.sql("CREATE TABLE totals AS SELECT at, SUM(amount) AS amount FROM sales GROUP BY at")
-    lookup = (
-        "SELECT v.n, t.amount FROM visits v JOIN totals t ON v.at = t.at"
-    )
+    lookup = "SELECT v.n, t.amount FROM visits v JOIN totals t ON v.at = t.at"
     assert both_ways(cluster, lookup) == [(5, 9)]
 
 
