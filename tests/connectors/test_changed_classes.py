@@ -6,6 +6,7 @@ from decimal import Decimal
 import pytest
 
 from streamlog import connectors
+from streamlog.errors import ConnectorError
 from tests.connectors.databases.helpers import export, run
 
 Order = make_dataclass("Order", [("total", int)])
@@ -37,13 +38,15 @@ def test_rows_from_before_a_union_get_their_class_and_its_defaults(cluster, url,
     assert sorted((row["type"], row["currency"]) for row in rows) == expected
 
 
-def test_query_rejects_a_value_of_a_widened_column_until_it_is_rebuilt(cluster, url, caplog):
+def test_query_rejects_a_value_of_a_widened_column_until_it_is_rebuilt(cluster, url):
     query = "AS SELECT key, SUM(total) AS total FROM orders GROUP BY key"
     cluster.sql(f"CREATE TABLE sums {query}")
     order = make_dataclass("Order", [("total", Decimal)])
     cluster.declare_topic("orders", key=str, value=order).write(order(Decimal("10.75")), key="ann")
-    export(cluster, url, "sums")
-    assert "column total BIGINT" in caplog.text and "would be rounded or truncated" in caplog.text
+    with pytest.raises(ConnectorError, match=r"incomplete.*column total BIGINT.*rounded or truncated"):
+        export(cluster, url, "sums")
     assert run(url, "SELECT total FROM sums") == [(10,)]
     cluster.sql(f"CREATE OR REPLACE TABLE sums WITH (on_change='rebuild') {query}")
     assert [row.total for row in cluster.sql("SELECT total FROM sums")] == [Decimal("20.75")]
+    export(cluster, url := url.replace(".db", "-new.db"), "sums")
+    assert run(url, "SELECT CAST(total AS REAL) FROM sums") == [(20.75,)]
