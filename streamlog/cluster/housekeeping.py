@@ -137,8 +137,8 @@ class Housekeeping:
 
         def limits_of(replica: Partition) -> Limits | None:
             nonlocal run
-            if FLOW_TOPIC not in self._cluster.topics:  # no topic is described
-                return None
+            if FLOW_TOPIC not in self._cluster.topics or self._cluster.topic(replica.topic).is_hidden:
+                return None  # it is no table, so the holds need not be loaded
             run = run or RunLimits(
                 self.holds, is_short=is_short, is_vacuum=is_vacuum, is_thorough=is_thorough
             )

@@ -14,8 +14,8 @@ import msgspec
 from streamlog.files.column_types import HEADER, NATIVE_HEADER, types_of
 from streamlog.record import Headers
 from streamlog.values.descriptions import Encoding
-from streamlog.values.fitting import letters_of
 lazy from streamlog.files.declared_input import DeclaredInput
+lazy from streamlog.values.fitting import letters_of
 
 IMPORT_HEADERS: Final = frozenset({HEADER, NATIVE_HEADER, "file", "__op"})
 """Each imported row has one of these. Rows that hold only strings have no types."""
@@ -32,7 +32,10 @@ class ImportedRows:
         self._decode = decode
         self._has_import = has_import
         self._kinds = {field.name: field.shape.kind for field in encoding.shape.fields}
-        self._letters = set(map(letters_of, self._kinds))
+
+    @cached_property
+    def _letters(self) -> set[str]:
+        return set(map(letters_of, self._kinds))
 
     def decode(self, data: bytes, headers: Headers) -> Any:
         """Decode the value of a record."""

@@ -170,7 +170,7 @@ class RunLimits:
         """Return a replica's limits, or None if its topic is not a table. Raises ReadersUnknownError."""
         topic = self._cluster.topic(replica.topic)
         try:
-            if topic.is_hidden or not self._holds.is_table(topic):
+            if not self._holds.is_table(topic):
                 return None
             if replica not in self._limits:
                 self._add_limits(replica.home, topic)
