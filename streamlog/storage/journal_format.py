@@ -9,8 +9,6 @@ Each of these values is a frame: its size and CRC-32C as two big-endian 32-bit i
 So is the file metadata/UNCLOSED. Releases ignore fields at the end of an entry that they do not know.
 """
 
-# No `from __future__ import annotations`: msgspec would have to evaluate every annotation.
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each broker's store holds one stamp, and the metadata store holds a copy of it. 
 renews both whenever the broker starts or stops, and `broker.controller.store_audit` compares them.
 """
 
-# No `from __future__ import annotations`: msgspec would have to evaluate every annotation.
-
 from typing import Final
 
 import msgspec

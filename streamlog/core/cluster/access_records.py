@@ -4,8 +4,6 @@
 stored data readable, add new fields only at the end and with a default.
 """
 
-# No `from __future__ import annotations`: see `cluster_image`.
-
 from collections.abc import Sequence
 
 import msgspec

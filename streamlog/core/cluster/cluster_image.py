@@ -26,9 +26,6 @@ Sources: Kafka `TopicsImage`, `PartitionRegistration`, `BrokerRegistration`; KIP
 Not implemented: racks, directories.
 """
 
-# No `from __future__ import annotations`: msgspec would have to evaluate every annotation, which adds 0.5 ms
-# to each start.
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Union
 
