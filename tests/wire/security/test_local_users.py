@@ -10,6 +10,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 import streamlog
+from streamlog.client.cluster import listening
 from streamlog.client.cluster.addresses import Addresses
 from streamlog.cluster.remote_clients import local_users
 from streamlog.errors import ListenerError
@@ -82,7 +83,7 @@ def test_member_of_the_directorys_group_is_served(serves, stranger, tmp_path, mo
 
 
 def test_server_does_not_start_where_peers_have_no_name(serves, monkeypatch):
-    for module in (local_users, loopback_peers):
+    for module in (local_users, listening):
         monkeypatch.setattr(module, "can_name_peers", lambda: False)
     with streamlog.open(":memory:") as cluster:
         with pytest.raises(ListenerError, match="insecure=True"):
