@@ -48,5 +48,5 @@ def test_query_rejects_a_value_of_a_widened_column_until_it_is_rebuilt(cluster, 
     assert run(url, "SELECT total FROM sums") == [(10,)]
     cluster.sql(f"CREATE OR REPLACE TABLE sums WITH (on_change='rebuild') {query}")
     assert [row.total for row in cluster.sql("SELECT total FROM sums")] == [Decimal("20.75")]
-    export(cluster, url := url.replace(".db", "-new.db"), "sums")
+    export(cluster, url, "sums")
     assert run(url, "SELECT CAST(total AS REAL) FROM sums") == [(20.75,)]
