@@ -20,13 +20,18 @@ NEW_ROWS: Final = "insert, truncate"
 LOCK_TIMEOUT: Final = "SET LOCAL lock_timeout = '10s'"
 
 
+def new_rows_publication(slot: str) -> str:
+    """Return the name of a slot's second publication. The first has the name of the slot."""
+    return f"{slot}_new_rows"
+
+
 class Publications:
     """The two publications that belong to one replication slot."""
 
     def __init__(self, connection: Any, slot: str) -> None:
         self._connection = connection
         self._all_changes = slot
-        self._new_rows = f"{slot}_new_rows"
+        self._new_rows = new_rows_publication(slot)
 
     def existing(self) -> list[str]:
         """Return the names of those that exist. Earlier releases did not create an empty publication."""
@@ -146,7 +151,7 @@ def inserts_only_advice(table: Table, slot: str) -> str:
         return f"To copy only inserts, pass publication= after CREATE PUBLICATION NAME FOR {members} WITH ({options})"
     name, moves = quoted(table.membership.publication), ""
     if table.membership.publication == slot:  # other tables may need all of its operations
-        first, name = name, quoted(f"{slot}_new_rows")
+        first, name = name, quoted(new_rows_publication(slot))
         moves = f"; ALTER PUBLICATION {name} ADD {members}; ALTER PUBLICATION {first} DROP {members}"
     return f"To copy only inserts, run ALTER PUBLICATION {name} SET ({options}){moves}"
 

@@ -54,7 +54,11 @@ from streamlog.connectors.databases.postgres_log import (
     parse_lsn,
     turn_off_transaction_timeout,
 )
-from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
+from streamlog.connectors.databases.postgres_publications import (
+    Publications,
+    new_rows_publication,
+    publishes_updates,
+)
 from streamlog.connectors.databases.postgres_rows import complete, wait_until_visible
 from streamlog.connectors.databases.postgres_snapshot import (
     BYTES_MAX,
@@ -850,7 +854,7 @@ def _repeatable_read(connection: Any, lock_timeout: str) -> Iterator[None]:
 
 
 def _drop_statements(slot: str) -> str:
-    return f"SELECT pg_drop_replication_slot('{slot}'); DROP PUBLICATION IF EXISTS {slot}, {slot}_new_rows"
+    return f"SELECT pg_drop_replication_slot('{slot}'); DROP PUBLICATION IF EXISTS {slot}, {new_rows_publication(slot)}"
 
 
 def _import_snapshot(connection: Any, snapshot: str) -> None:
