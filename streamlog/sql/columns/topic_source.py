@@ -364,7 +364,7 @@ class TopicSource:
         values = self._layout.values
         if self.is_declared or column in self._parsed:
             return column in self._parsed and column in self._in_values and type.is_from_text
-        is_csv = not self.is_declared and isinstance(values, JsonValues) and values.has_cell_types
+        is_csv = isinstance(values, JsonValues) and values.has_cell_types
         return (
             self._field(column) == "value"
             and column not in self._pseudo

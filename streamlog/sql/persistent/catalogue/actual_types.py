@@ -43,9 +43,7 @@ def described_types(source: TopicSource, infers_keys: bool) -> dict[str, SqlType
         if is_declared or (infers_keys and key.shape.kind == "uuid"):
             types |= _of_pseudo_columns(source, _KEYS, text_type_of_shape(key.shape))
     if infers_keys and source.output_types is not None and source.output_types.key_kind == "uuid":
-        types |= {
-            name: UUID for name in (*_KEYS, *source.columns) if name in _KEYS and source.key_column(name)
-        }
+        types |= {name: UUID for name in _KEYS if source.key_column(name)}
     if (shape := source.output_shape) is not None:
         if source.columns.get("rowvalue") == UNKNOWN:
             types |= _of_values(source, shape, is_output=True)
