@@ -18,8 +18,6 @@ lazy from streamlog.columns import Columns
 lazy from streamlog.sql.columns.row_blocks import RowBlock
 lazy from streamlog.sql.typedefs import Block
 
-type Equality = tuple[str, Sequence[Any]]
-"""A column, and the strings or the integers of which it must equal one."""
 type Inspection = tuple[Hashable, Callable[["Columns"], bool]]
 """A name, and a function that examines records and returns whether it has found nothing of interest in them."""
 type Piece = tuple[int, Sequence[int], Block]

@@ -33,9 +33,10 @@ from streamlog.sql.typedefs import Block
 from streamlog.streams.for_sql.rows import running_max
 lazy from streamlog.client.consuming.consumer import Consumer
 lazy from streamlog.client.reading.latest import selected
-lazy from streamlog.sql.columns.cached_scan import CachedScan, Equality, joined
+lazy from streamlog.sql.columns.cached_scan import CachedScan, joined
 lazy from streamlog.sql.columns.rare_fields import NewFields
 lazy from streamlog.sql.columns.table_cache import Snapshot
+lazy from streamlog.sql.columns.table_copy import Equality
 lazy from streamlog.sql.pull.key_lookup import KeyLookup
 
 BLOCK_RECORDS: Final = 2_000

@@ -26,6 +26,9 @@ lazy from streamlog.client.topics.table_replica import TableReplica
 lazy from streamlog.core.replica.replica import ReplicaState
 lazy from streamlog.record import Record
 
+type Equality = tuple[str, Sequence[Any]]
+"""A column, and the strings or the integers of which it must equal one."""
+
 FEW_FRACTION = 1 / 32
 """The share of a table's rows up to which looking them up is faster than comparing a decoded column. Tests raise it."""
 _DECIDED_TYPES: Final = Check("decided types", lambda part: not has_undecided_types(part.headers or ()))

@@ -71,10 +71,10 @@ lazy from streamlog.client.topics.moments import Moment
 lazy from streamlog.client.topics.stored_rows import Check, EarlierRows
 lazy from streamlog.files.container_logs import unwrapped
 lazy from streamlog.schemas.frames import self_contained
-lazy from streamlog.sql.columns.cached_scan import Equality, Inspection
+lazy from streamlog.sql.columns.cached_scan import Inspection
 lazy from streamlog.sql.columns.shifted_times import check_not_converted
 lazy from streamlog.sql.columns.table_cache import Snapshot
-lazy from streamlog.sql.columns.table_copy import TableCopy, spelling_of
+lazy from streamlog.sql.columns.table_copy import Equality, TableCopy, spelling_of
 lazy from streamlog.sql.formats import object_keys, schema_sample, typed_json
 lazy from streamlog.sql.formats.event_time import (
     ColumnTimeRule,

@@ -38,8 +38,8 @@ from streamlog.sql.typedefs import Parameters
 lazy from streamlog.client.events.reading import KeyHistories, has_key_index
 lazy from streamlog.client.reading.indexed_keys import UNUSABLE, IndexedKeys, has_index, search_for
 lazy from streamlog.record import Record
-lazy from streamlog.sql.columns.cached_scan import Equality
 lazy from streamlog.sql.columns.plan import ExpressionEvaluator
+lazy from streamlog.sql.columns.table_copy import Equality
 lazy from streamlog.sql.columns.time_strings import is_time_string
 lazy from streamlog.sql.columns.topic_source import TopicSource
 lazy from streamlog.values.keys import NULL_WINDOW_TEXT
