@@ -59,9 +59,8 @@ def _has_uuids(type: SqlType) -> bool:
 
 def _with_uuids(type: SqlType, column: Column) -> Column:
     if type.holds in UUIDS:
-        with suppress(
-            msgspec.ValidationError, UnicodeError
-        ):  # This is the fastest way to parse many strings.
+        with suppress(msgspec.ValidationError, UnicodeError):
+            # This is the fastest way to parse many strings.
             return _decode_uuids(msgspec.json.encode(column))
     return [_uuids_in(value, type) for value in column]
 

@@ -58,10 +58,8 @@ def stored_form(value: object, annotation: Any) -> object | None:
     members = union_members(annotation)
     declared = members[0] if len(members) == 1 else None
     if isinstance(value, Enum) and type(value) is declared:
-        if any(
-            "_missing_" in vars(base) for base in type(value).__mro__ if base is not Enum
-        ):  # it reads other values
-            return None
+        if any("_missing_" in vars(base) for base in type(value).__mro__ if base is not Enum):
+            return None  # the enum also reads other values as this member
         value, declared = value.value, Any
     if declared is Any or get_origin(declared) is Literal:
         return value if type(value) in (str, int, bool) else None

@@ -762,9 +762,8 @@ def _letters_at(
                     found = next(iter(consumer.poll(POLL_SECONDS, 1)), None)
             if found is None or found.offset != offset:
                 if skips_deleted and offset < consumer.beginning_offsets([tp])[tp]:
-                    previous = (
-                        None  # another call has handled the letter, and `delete_finished` has deleted it
-                    )
+                    # Another call has handled the letter, and `delete_finished` has deleted it.
+                    previous = None
                     continue
                 raise ConfigError(
                     f"there is no dead letter at {tp}@{offset}; nothing was resent",

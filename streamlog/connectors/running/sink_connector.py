@@ -642,9 +642,8 @@ class SinkConnector(Connector):
         self._conversion.start(self.topics)
         self._sink.check_written_records(self.name, self._records.batches())
         commits = committed_with_metadata(self._group(), partitions)
-        if not (
-            self._has_checked_start and is_remote(self.cluster)
-        ):  # the check is too slow there to be repeated
+        # On Kafka, the check is too slow to be repeated.
+        if not (self._has_checked_start and is_remote(self.cluster)):
             self._check_tombstones({tp: self._positions.stored_offset(tp) for tp in partitions}, commits)
         if partitions and not self._has_checked_start:
             resets = {tp for tp, commit in commits.items() if commit.metadata == RESET}

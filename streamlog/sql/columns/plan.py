@@ -358,9 +358,8 @@ class Plan:
 
         def rewritten(expression: Any) -> Any:
             has_over = any(isinstance(part, syntax.Over) for part in parts_of(expression))
-            return (
-                changed(expression, change) if has_over else expression
-            )  # EXPLODE needs its node to be kept.
+            # EXPLODE needs its node to be kept.
+            return changed(expression, change) if has_over else expression
 
         for column in self.selected:
             column.expression = rewritten(column.expression)

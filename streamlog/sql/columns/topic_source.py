@@ -13,8 +13,8 @@ other pseudo-column gets a suffix, as in `rowtime_field`.
 
 Invariants:
  1. A record that cannot be decoded fails a pull query, and a value that does not fit its column is returned as it was
-   written. In ksqlDB's dialect, both are NULL.
-2. A persistent query rejects such records. All values that become NULL are reported to `conversions`.
+    written. In ksqlDB's dialect, both are NULL.
+ 2. A persistent query rejects such records. All values that become NULL are reported to `conversions`.
  3. Only the fields that a query refers to are decoded.
 """
 

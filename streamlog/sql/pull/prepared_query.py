@@ -184,9 +184,8 @@ class PreparedQuery:
         assert self._source is not None
         topic, follower = self._source
         views, earlier = _views_of(follower), self._views
-        if (
-            views is earlier
-        ):  # A shared directory returns the same object until the topic or its metadata changes.
+        # A shared directory returns the same object until the topic or its metadata changes.
+        if views is earlier:
             return
         options = self._options_of(topic.name)
         has_same_options = options == self._options

@@ -170,10 +170,8 @@ def application_file(cluster: Cluster, application: str, number: int, state_dir:
     if directory is None or is_in_memory(directory):
         return temporary_file(cluster, state_dir)
     location = os.path.abspath(os.path.join(directory, file_name(name)))
-    if (
-        file := _files.get(location)
-    ) is not None and not file.is_closed:  # the stores of an earlier run use it
-        return file
+    if (file := _files.get(location)) is not None and not file.is_closed:
+        return file  # the stores of an earlier run use it
     with suppress(ClusterLockedError, StorageError):  # they may be in another process
         opening = runtime_of(cluster).random.getrandbits(63)
         file = _files[location] = ArchiveFile(cluster.state_store(name, state_dir), location, opening)
