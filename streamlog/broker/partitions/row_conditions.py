@@ -2,7 +2,7 @@
 
 The leader reads its log from the offset that the caller had reached. That includes the records that are not
 replicated yet and those of the same turn. The caller catches up just before it sends, so the range is short and
-needs no index.
+needs no index. Concurrent callers have much the same range, so a turn decodes each batch only once.
 """
 
 from functools import partial
@@ -106,24 +106,32 @@ def _is_unchanged(broker: Broker, turn: Turn, read: TableRead) -> bool:
 def _lacks_changes(
     turn: Turn, partition: Partition, state: ReplicaState, offset: int, read: TableRead
 ) -> bool:
+    reader = turn.transaction or partition.home.transaction(turn)
+    checked = turn.checked_batches.setdefault(partition, {})
     while offset < state.log_end_offset:
-        reader = turn.transaction or partition.home.transaction(turn)
-        batches = log.read(reader, partition.log_id, offset, state.log_end_offset, READ_BYTES)
-        if not batches:
-            return False
-        for batch in batches:
-            if batch.record_count < batch.next_offset - offset:
-                return False  # compaction has removed a record, which may have been the key's tombstone
-            if _has_change(batch, read) and not _is_aborted(reader, partition.log_id, batch):
+        if offset not in checked:
+            batches = log.read(reader, partition.log_id, offset, state.log_end_offset, READ_BYTES)
+            if not batches:
                 return False
-            offset = batch.next_offset
+            if batches[-1].next_offset < state.log_end_offset:
+                checked.clear()  # a long range must not fill the memory
+            start = offset
+            for batch in batches:
+                checked[start] = batch, frozenset(() if batch.is_control else batch.columns(_KEYS).keys)
+                start = batch.next_offset
+        batch, keys = checked[offset]
+        if batch.record_count < batch.next_offset - offset:
+            return False  # compaction has removed a record, which may have been the key's tombstone
+        if _has_change(batch, keys, read) and not _is_aborted(reader, partition.log_id, batch):
+            return False
+        offset = batch.next_offset
     return True
 
 
-def _has_change(batch: Batch, read: TableRead) -> bool:
+def _has_change(batch: Batch, keys: frozenset[bytes | None], read: TableRead) -> bool:
     if batch.is_control:
         return False
-    if read.keys is None or not set(read.keys).isdisjoint(batch.columns(_KEYS).keys):
+    if read.keys is None or not keys.isdisjoint(read.keys):
         return True
     if read.values is None:
         return False

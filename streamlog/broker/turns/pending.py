@@ -87,6 +87,8 @@ class Turn(msgspec.Struct, eq=False):
     """A `ShardDraft` for each coordinator shard, with the decisions about its state machines."""
     waiting_fetches: list[Pending] = []
     """The share fetches that may wait. They are decided last, so that they see the records of this turn."""
+    checked_batches: dict[Any, dict[int, Any]] = {}
+    """For each partition, the batches that were read to check commits' rows, with their keys, by offset."""
     transaction: "WriteTransaction | None" = None
     reclaiming: bool = False
     committed: bool = False

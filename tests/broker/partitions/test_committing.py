@@ -1,12 +1,14 @@
 """A Commit stores everything or nothing, and the C extension stores a plain one as a turn does."""
 
 import random
+from unittest import mock
 
 import pytest
 
 import streamlog
 from streamlog._native import speedups
 from streamlog.backends.local.admin import brokers_of
+from streamlog.broker.partitions import row_conditions
 from streamlog.broker.requests.commits import Commit, RowConditions, TableRead
 from streamlog.cluster import local_commits
 from streamlog.core.group.group_events import OffsetCommit
@@ -19,6 +21,7 @@ from streamlog.errors import (
 )
 from streamlog.format.batch import seal_one
 from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.storage import log
 from tests.client.producing.direct_writes import TOPICS, counted
 from tests.support.sharing import open_guest
 
@@ -95,6 +98,35 @@ def test_offsets_are_refused_once_the_broker_replicates(cluster):
     [refusal] = send(cluster, commit_of(cluster))
     assert type(refusal.error) is UnsupportedOperationError
     assert stored(cluster) == ([], [])
+
+
+@pytest.mark.parametrize("read_bytes", [row_conditions.READ_BYTES, 1])
+def test_commits_of_one_turn_see_each_other(cluster, monkeypatch, read_bytes):
+    monkeypatch.setattr(row_conditions, "READ_BYTES", read_bytes)
+    cluster.topic("t").write(b"0", b"earlier", partition=0)
+    keys = [b"a", b"b", b"earlier", b"a", b"c", b"b", b"d"]
+    accepted = [result.error is None for result in update_in_one_turn(cluster, keys)]
+    assert accepted == [True, True, False, False, True, False, True]
+
+
+def test_concurrent_commits_read_each_batch_once(cluster):
+    with mock.patch.object(log, "parse_batch", wraps=log.parse_batch) as parse_batch:
+        results = update_in_one_turn(cluster, [b"%d" % number for number in range(50)])
+    assert [result.base_offset for result in results] == list(range(50))
+    assert parse_batch.call_count == 49
+
+
+def update_in_one_turn(cluster, keys):
+    """Write each key on the condition that it has no record, and return the results."""
+    broker, topic_id, requests = brokers_of(cluster).broker, cluster.topic("t").topic_id, []
+    for key in keys:
+        rows = RowConditions([TableRead("t", topic_id, 2, [(0, 0, 0)], [key])], [("t", key)], (0, 0))
+        requests.append(Commit([("t", 0, seal_one(key, b"1", None, 1))], rows=rows))
+    broker.pause()
+    posted = [broker.enqueue(request) for request in requests]
+    broker.paused = False
+    broker.wait(posted[-1])
+    return [pending.result()[0] for pending in posted]
 
 
 def write_randomly(cluster, seed):
