@@ -1,5 +1,6 @@
 """Results and parameters as web handlers use them."""
 
+import uuid
 from contextlib import closing
 
 import pytest
@@ -33,6 +34,14 @@ def test_parameters_in_one_list_get_a_hint(sql, condition, values):
     with pytest.raises(SqlError, match=r"cluster.sql\(text, \*values\)\n"):
         sql(text, values)
     assert list(sql(text, *values)) == [(1,)]
+
+
+def test_uuid_in_a_tuple_gets_the_hint(sql):
+    value = uuid.UUID(int=1)
+    text = f"SELECT value FROM t WHERE CAST('{value}' AS UUID) = ?"
+    with pytest.raises(SqlError, match=r"UUID and ARRAY<\w+> cannot be compared.*one argument for each"):
+        sql(text, (value,))
+    assert list(sql(text, value)) == [(1,)]
 
 
 def test_named_parameters_get_a_hint(sql):

@@ -181,7 +181,9 @@ class Coercion:
         if operand.type.holds == STANDARD_UUID or operand.type.name not in ("STRING", "ARRAY", ANY):
             return operand
         source = f"{self._compiler.value(standard_uuid)}({operand.source})"
-        return replace(operand, source=source, type=replace(operand.type, holds=STANDARD_UUID))
+        is_array = operand.type.name == "ARRAY"
+        type = operand.type if is_array else replace(operand.type, holds=STANDARD_UUID)
+        return replace(operand, source=source, type=type)
 
     def is_respelled(self, constants: Sequence[CompiledExpression]) -> bool:
         """Return whether `compared` has converted some string constants, other than to times."""
