@@ -37,7 +37,6 @@ typedef struct {
     Py_ssize_t found; /* the number of rows from the start that have had the field */
     PyObject *timestamp; /* the last timestamp, which rows with equal times share */
     int64_t microseconds;
-    char marks_zones; /* whether a timestamp that ends with Z gets fold=1 */
 } Field;
 
 /* The text from the opening quote of a name to its value, as the previous record had it. */
@@ -268,7 +267,7 @@ static inline Position read_typed(Decoder *decoder, Field *field, Position start
     if (field->kind == 't' && *start == '"') {
         end = skip_literals(start + 1, limit);
         const int64_t microseconds = *end++ == '"' ? parse_timestamp(start + 1, end - start - 2) : -1;
-        const int is_marked = microseconds >= 0 && field->marks_zones && end[-2] == 'Z';
+        const int is_marked = microseconds >= 0 && end[-2] == 'Z';
         *value = is_marked ? new_timestamp(microseconds, 1) : shared_timestamp(field, microseconds);
         return *value == NULL ? NULL : end;
     }
@@ -417,8 +416,7 @@ static PyObject *decode_records(PyObject *records, PyObject *names, const char *
     decoder.shared = PyMem_Calloc(decoder.slots, sizeof(PyObject *));
     PyObject *columns = decoder.fields && decoder.shared ? new_columns(decoder.fields, names, count) : PyErr_NoMemory();
     for (Py_ssize_t index = 0; columns != NULL && kinds != NULL && index < decoder.field_count; index++) {
-        decoder.fields[index].marks_zones = kinds[index] == 'z';
-        decoder.fields[index].kind = kinds[index] == 'z' ? 't' : kinds[index];
+        decoder.fields[index].kind = kinds[index];
     }
     PyObject *outcome = columns == NULL ? NULL : (kinds == NULL ? read_records : read_complete_records)(&decoder, records, count);
     for (size_t slot = 0; decoder.shared != NULL && slot < decoder.slots; slot++) Py_XDECREF(decoder.shared[slot]);
@@ -450,7 +448,7 @@ PyDoc_STRVAR(typed_fields_doc,
              "typed_fields(values, names, kinds, decode) -> list[list] | None\n\n"
              "Return a column for each name, if all values have all the fields. `kinds` has a byte for the type of each:\n"
              "s for strings, i for integers, d for doubles, b for booleans, t for timestamps,\n"
-             "z for timestamps that get fold=1 if they have a zone, and n for the digits of a number, which may be quoted.");
+             "which get fold=1 if they have a zone, and n for the digits of a number, which may be quoted.");
 
 static PyObject *typed_fields(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;

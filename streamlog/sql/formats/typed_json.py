@@ -25,7 +25,7 @@ _KINDS: Final = {
     "BIGINT": "i",
     "DOUBLE": "d",
     "BOOLEAN": "b",
-    "TIMESTAMP": "z",
+    "TIMESTAMP": "t",
     "DECIMAL": "n",
 }
 _typed_fields: Any = getattr(speedups, "typed_fields", None)
