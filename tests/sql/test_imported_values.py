@@ -192,6 +192,10 @@ def test_earlier_rows_take_the_type_of_the_newest(cluster):
     assert rows(cluster, "SELECT SUM(took) FROM runs") == [(timedelta(seconds=2_402),)]
 
 
+def test_map_of_other_values_is_no_interval(cluster):
+    assert rows(cluster, "SELECT TRY_CAST(MAP('count' := 'x') AS INTERVAL)") == [(None,)]
+
+
 # -- Messages ----------------------------------------------------------------------------------------------
 
 

@@ -483,7 +483,7 @@ def _to_string(value: SqlValue, to: SqlType) -> str | None:
 
 def _to_interval(value: SqlValue, to: SqlType) -> timedelta | Months | None:
     if isinstance(value, dict):  # as a result stores it
-        return Months(**value)
+        return msgspec.convert(value, Months)
     return value if isinstance(value, (timedelta, Months)) else parse_duration(value)
 
 
