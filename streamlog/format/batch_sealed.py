@@ -114,12 +114,6 @@ class Batch(BatchHeader, frozen=True, gc=False):
         payload = self.payload[:BODY_START] + _plain_body(self.payload, self.attributes)
         return replace(self, attributes=self.attributes & ~CODEC_MASK, payload=payload)
 
-    def with_headers(self, headers: list[Headers]) -> Batch:
-        """Return a copy whose records have other headers."""
-        timestamps, keys, values, _, offsets = self._body()
-        body: Body = (timestamps, keys, values, headers if any(headers) else None, offsets)
-        return self._with_header(compress(self.codec, encode_body(self.magic, body, self.record_count)))
-
     def records(self, topic: str, partition: int, start_offset: int = 0) -> list[Record]:
         """Decode the records at or after `start_offset`. The caller must skip control batches."""
         return decode_records(
