@@ -9,7 +9,7 @@ Sources: Kafka Fetcher, ConsumerCoordinator (sendOffsetCommitRequest).
 """
 
 from collections.abc import Callable, Collection
-from functools import cache, partial
+from functools import partial
 from re import Pattern
 from typing import Any, Final, cast
 
@@ -42,7 +42,6 @@ lazy from streamlog.client.consuming.assignment import Assignment
 lazy from streamlog.client.consuming.backend import Errors, Offsets
 lazy from streamlog.client.consuming.engine import ConsumerEngine
 lazy from streamlog.columns import Fields
-lazy from streamlog.core.group import group_events
 lazy from streamlog.core.group.group_events import OffsetCommit, OffsetCommitReply
 lazy from streamlog.runtime import Waiter
 
@@ -399,9 +398,9 @@ class LocalBackend:
                     raise UnknownMemberIdError(f"this member was removed from group {group_id!r}")
                 raise RebalanceInProgressError(f"this member has not joined group {group_id!r} yet")
         assigned = self._engine.assigned
-        commit: OffsetCommit = _group_events().OffsetCommit(
+        return OffsetCommit(
             token=0,
-            offsets=offsets,
+            offsets=offsets,  # type: ignore[arg-type]
             member_id=member_id,
             generation=generation,
             group_instance_id=instance_id,
@@ -409,7 +408,6 @@ class LocalBackend:
             # offsets.
             topic_ids={tp[0]: assigned[tp].partition.topic_id for tp in offsets if tp in assigned},
         )
-        return commit
 
     def commit(self, offsets: Offsets, timeout_ms: int) -> Errors:
         """Send offsets to the group's coordinator and wait for its reply.
@@ -490,12 +488,3 @@ def _native_fetch(
     check_crcs = config.check_crcs
     arguments = watcher, Watcher, cluster, LogReader
     return partial(speedups.fetch_ready, *arguments, bytes_max, level, check_crcs, engine.filled)
-
-
-@cache
-def _group_events() -> Any:
-    """Return the module `group_events`, which is imported only at the first commit.
-
-    The result is cached, because an `import` statement takes 3 us each time.
-    """
-    return group_events

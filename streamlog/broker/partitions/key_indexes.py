@@ -8,8 +8,7 @@ The store alone shows which work is left, so a crash loses none. `storage.key_in
 most programs have no index.
 """
 
-from functools import cache, partial
-from types import ModuleType
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -75,7 +74,6 @@ class KeyIndexes:
 
     def extend(self, turn: Turn, draft: PartitionDraft, index: KeyIndex) -> StreamlogError | None:
         """Index a turn's batches or, if older ones come first, one slice. If any are left, return the reason."""
-        key_index = _storage()
         partition = draft.partition
         end_offset = draft.state.log_end_offset
         transaction = turn.transaction or self._broker.transaction(turn)
@@ -162,7 +160,7 @@ class KeyIndexes:
             return  # it was deleted or moved, or the store is full
         for index in indexes:
             self.extend(turn, partition.draft(turn), index)  # this queues it again, unless it is complete
-        if LOOKUP_INDEX not in indexes and not _storage().clear_slice(
+        if LOOKUP_INDEX not in indexes and not key_index.clear_slice(
             transaction, LOOKUP_INDEX, partition.log_id
         ):
             turn.effects.append(partial(self._schedule, *key))
@@ -175,7 +173,7 @@ class KeyIndexes:
         partition = request.partition
         if request.is_clearing:
             transaction = self._broker.transaction(turn, reclaiming=True)
-            turn.reply(pending, _storage().clear_slice(transaction, request.index, partition.log_id))
+            turn.reply(pending, key_index.clear_slice(transaction, request.index, partition.log_id))
         else:
             reason = self.extend(turn, partition.draft(turn), request.index)
             turn.reply(pending, not isinstance(reason, OffsetNotAvailableError))
@@ -187,9 +185,3 @@ def readable_error(partition: Partition, error: StreamlogError) -> StreamlogErro
         error = corrupt_at(partition.topic, partition.number, None, error)
     error.retriable = False  # type: ignore[misc]
     return error
-
-
-@cache
-def _storage() -> ModuleType:
-    """Import the storage module. Cached, because an `import` takes 3 us."""
-    return key_index

@@ -3,8 +3,7 @@
 entry --> check leadership, validate, deduplicate --> append to the draft --> reply, or park for acks=all
 """
 
-from functools import cache, partial
-from typing import Any
+from functools import partial
 
 from streamlog.broker.requests.api import Produce, Produced
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
@@ -68,7 +67,7 @@ def append_admitted(turn: Turn, draft: PartitionDraft, batch: Batch) -> Produced
     partition = draft.partition
     base_offset = draft.append(turn, batch)
     if batch.producer_id >= 0:
-        _producer_states().observe_data(draft, batch, base_offset)
+        producer_states.observe_data(draft, batch, base_offset)
     elif partition.producers is not None:
         partition.producers.unsaved_batches += 1
     turn.counts.append(partial(partition.meters.written, batch.last_offset_delta + 1, batch.size_bytes))
@@ -89,10 +88,9 @@ def duplicate_of(draft: PartitionDraft, batch: Batch, keeps_epoch: bool = False)
 
     Raises InvalidProducerEpochError, OutOfOrderSequenceError or InvalidTxnStateError.
     """
-    states, partition = _producer_states(), draft.partition
-    known = states.known_in(draft, batch.producer_id)
-    duplicate: KnownBatch | None = states.admit(known, batch, partition.topic, partition.number, keeps_epoch)
-    return duplicate
+    partition = draft.partition
+    known = producer_states.known_in(draft, batch.producer_id)
+    return producer_states.admit(known, batch, partition.topic, partition.number, keeps_epoch)
 
 
 def _join_transaction(
@@ -127,19 +125,11 @@ def _known(
         _join_transaction(broker, turn, request, batch, partition)
     duplicate = duplicate_of(draft, batch, request.keeps_epoch)
     if duplicate is None and request.verified is not None and is_transactional:
-        states = _producer_states()
         verified = request.verified.get((partition.topic, partition.number))
-        states.check_verified(states.known_in(draft, batch.producer_id), partition, verified)
+        producer_states.check_verified(
+            producer_states.known_in(draft, batch.producer_id), partition, verified
+        )
     return duplicate
-
-
-@cache
-def _producer_states() -> Any:
-    """Return the module `producer_states`, which is imported only once a batch has a producer ID.
-
-    The result is cached, because an `import` statement takes 3 us each time.
-    """
-    return producer_states
 
 
 def count_failure(broker: Broker, turn: Turn, entries: list[Entry], error: StreamlogError) -> None:

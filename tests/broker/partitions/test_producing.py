@@ -235,7 +235,7 @@ def test_unreferenced_produce_error_is_freed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("brokers", [1, 3])
 def test_producing_a_record_executes_no_import(monkeypatch: pytest.MonkeyPatch, brokers: int) -> None:
-    """Even a cached `import` takes as long as appending the record; see `producing._producer_states`."""
+    """Even a cached `import` takes as long as appending the record."""
     with streamlog.open(":memory:", brokers=brokers, sync="off", runtime=Simulation(1)) as cluster:
         cluster.create_topic("t", replication_factor=brokers)
         with cluster.producer(enable_idempotence=True) as producer:
