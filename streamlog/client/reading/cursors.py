@@ -11,7 +11,7 @@ import msgspec
 from streamlog.client.cluster_core import runtime_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.retention_limits import RetentionLimits
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted
 from streamlog.errors import ConfigError, OffsetOutOfRangeError
 lazy from streamlog.client.services.cluster_clients import ClusterClients
 lazy from streamlog.client.services.timelines import Timelines
@@ -105,11 +105,7 @@ def check_tombstones(
                 number: _checked_harmless_end(follower, topic, number, span.start, cursor, is_recent)
                 for number, span in unread.items()
             }
-        if (
-            unread
-            and not is_recent
-            and "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
-        ):
+        if unread and not is_recent and is_compacted(cluster, topic):
             _search_gaps(follower, topic, unread)
     return {}
 

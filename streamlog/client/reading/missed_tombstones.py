@@ -11,7 +11,7 @@ lazy from collections.abc import Callable, Mapping
 from streamlog.client.cluster_core import is_remote, runtime_of
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.services.cluster_clients import admin_of
-from streamlog.client.services.derived_topics import readable_config
+from streamlog.client.services.derived_topics import is_compacted, readable_config
 from streamlog.client.services.flow_registry import latest_values, write_values
 from streamlog.errors import StreamlogError
 lazy from streamlog.client.consuming.consumer import Consumer
@@ -94,7 +94,7 @@ def suspected(
     """Like `missed_by`, for a topic without a record of its removals."""
     partitions = cluster.topic(topic)
     is_clear = (
-        "compact" not in readable_config(cluster, topic).get("cleanup.policy", "")
+        not is_compacted(cluster, topic)
         or any(partition.log_start_offset for partition in partitions)  # retention removes keys too
         or all(offsets.get(part.topic_partition, 0) >= part.high_watermark for part in partitions)
         or has_read_since(expired_ms(cluster, topic))
