@@ -281,9 +281,8 @@ def store_estimated_removals(cluster: BrokerCluster) -> None:
 def _store_estimate(broker: Broker, topic: str, number: int, log_id: int) -> None:
     with broker.environment.snapshot() as snapshot:
         checkpoint = _checkpoint(snapshot, log_id)
-    if (
-        checkpoint is not None
-    ):  # the log has been compacted, and saving its checkpoint stores the estimate too
+    if checkpoint is not None:
+        # The log has been compacted, and saving its checkpoint stores the estimate too.
         partition = broker.partition(topic, number)
         broker.call(SaveCleanerCheckpoint(partition, partition.truncations, checkpoint), INTERNAL_WAIT_MS)
 

@@ -334,9 +334,8 @@ def save_cleaner_checkpoint(
     transaction: WriteTransaction, log_id: int, checkpoint: CleanerCheckpoint
 ) -> None:
     """Store the cleaner's checkpoint."""
-    raise_removed(
-        transaction, log_id, RemovedTombstones()
-    )  # without it, the log would seem to be of format 5
+    # Without this record, the log would seem to be of format 5.
+    raise_removed(transaction, log_id, RemovedTombstones())
     version = CHECKPOINT_VERSION if checkpoint.paused is None else PAUSED_CLEANER_VERSION
     value = CLEANER_CHECKPOINT.pack(version, checkpoint.first_dirty_offset, checkpoint.next_delete_horizon_ms)
     if checkpoint.paused is not None:

@@ -96,9 +96,8 @@ class Work:
         for (topic, key), state in self.rows.items():
             is_current = checks.get(topic) or checks.setdefault(topic, state.rows.currency_check())
             if not is_current(before := state.stored):
-                del checks[
-                    topic
-                ]  # the next row must be current at the offsets of this read, which may be later
+                # The next row must be current at the offsets of this read, which may be later.
+                del checks[topic]
                 state.stored = self.decided_row(state.rows, key)
                 if not state.stored.has_records_of(before):
                     self.changed[topic, key] = None

@@ -178,9 +178,8 @@ class TableReplica:
                     self._rows = None  # as in `_caught_up`
                     for value_map, batch, values in decoded:
                         rows.put_values(value_map, batch, values)
-                    for (
-                        value_map
-                    ) in maps:  # a set never shrinks, and iterating over it takes as long as before
+                    # A set never shrinks, and iterating over it takes as long as before.
+                    for value_map in maps:
                         value_map.unmapped = set(value_map.unmapped)
                     self._rows = rows
                 if rows is mapped_rows or not any(value_map.unmapped for value_map in maps):
