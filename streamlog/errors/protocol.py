@@ -399,6 +399,12 @@ class FencedInstanceIdError(StreamlogError, code=82, fatal=True):
     """Another member with the same `group_instance_id` has replaced this one."""
 
 
+STALE_MEMBER_ERRORS = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
+"""The errors with which a coordinator rejects the offsets of a member that is not in the group's current generation."""
+MEMBERSHIP_ERRORS = (*STALE_MEMBER_ERRORS, RebalanceInProgressError)
+"""The errors with which it rejects offsets because the group has changed, or is changing."""
+
+
 class EligibleLeadersNotAvailableError(StreamlogError, code=83):
     """No replica is eligible to become the leader."""
 

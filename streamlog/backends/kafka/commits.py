@@ -20,24 +20,16 @@ from confluent_kafka import TopicPartition as KafkaTopicPartition
 from streamlog.backends.kafka.commit_metadata import commit_again, is_users, member_fields
 from streamlog.backends.kafka.options import has_consumer_protocol, is_cooperative
 from streamlog.errors import (
-    FencedInstanceIdError,
     IllegalGenerationError,
     RebalanceInProgressError,
     StaleMemberEpochError,
     StreamlogError,
     StreamlogTimeoutError,
-    UnknownMemberIdError,
 )
+from streamlog.errors.protocol import MEMBERSHIP_ERRORS
 from streamlog.record import OffsetAndMetadata, TopicPartition
 lazy from streamlog.backends.kafka.consumer import KafkaBackend
 lazy from streamlog.client.consuming.backend import Errors, Offsets
-
-_MEMBERSHIP_ERRORS = (
-    FencedInstanceIdError,
-    IllegalGenerationError,
-    RebalanceInProgressError,
-    UnknownMemberIdError,
-)
 
 
 class CommitRequest:
@@ -155,7 +147,7 @@ class KafkaCommits:
 
 def _is_ignored_by_auto_commit(error: StreamlogError) -> bool:
     """Return whether auto-commit ignores an error and retries later, as on an embedded cluster."""
-    return error.retriable or isinstance(error, _MEMBERSHIP_ERRORS)
+    return error.retriable or isinstance(error, MEMBERSHIP_ERRORS)
 
 
 def committable(offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> list[KafkaTopicPartition]:

@@ -25,15 +25,13 @@ from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
     CommitFailedError,
     ConfigError,
-    FencedInstanceIdError,
-    IllegalGenerationError,
     InvalidProducerEpochError,
     InvalidTxnStateError,
     ProducerFencedError,
     StreamlogError,
     TransactionAbortableError,
-    UnknownMemberIdError,
 )
+from streamlog.errors.protocol import STALE_MEMBER_ERRORS
 from streamlog.record import Record, TopicPartition
 lazy from streamlog.backends.kafka.connection import Connection
 lazy from streamlog.backends.kafka.delivery import Delivery
@@ -42,7 +40,6 @@ lazy from streamlog.client.producing.awaiting import CallersLoop
 
 RETRY_BACKOFF_MS: Final = 20
 _FENCED: Final = (ProducerFencedError, InvalidProducerEpochError)
-_STALE: Final = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
 
 
 class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
@@ -154,7 +151,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
             context = f"the offsets of group {group_id!r} were not committed"
             try:
                 self.step("send_offsets_to_transaction", context, committable(positions), member)
-            except _STALE as error:
+            except STALE_MEMBER_ERRORS as error:
                 raise CommitFailedError(
                     f"the transaction was aborted because one of its consumers is no longer a group member: {error}"
                 ) from error
@@ -324,7 +321,7 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
             self._needs_new_client = True
         elif cause.fatal() or isinstance(error, ProducerFencedError):
             self.fatal = error
-        elif cause.txn_requires_abort() and not isinstance(error, _STALE):
+        elif cause.txn_requires_abort() and not isinstance(error, STALE_MEMBER_ERRORS):
             return TransactionAbortableError(str(error), transactional_id=self._transactional_id)
         return error
 

@@ -24,16 +24,14 @@ from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX, fencing_error
 from streamlog.errors import (
     CommitFailedError,
-    FencedInstanceIdError,
-    IllegalGenerationError,
     InvalidProducerEpochError,
     InvalidTxnStateError,
     StreamlogError,
     TransactionAbortableError,
-    UnknownMemberIdError,
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.kept_errors import fresh_copy
+from streamlog.errors.protocol import STALE_MEMBER_ERRORS
 lazy from streamlog.broker.coordinators.offset_commits import transactional
 lazy from streamlog.broker.turns.pending import Pending
 lazy from streamlog.client.backend import WritableBackend
@@ -168,7 +166,7 @@ class TransactionManager(TransactionBackend):
             except ReplicationStartedError:
                 self.hold_offsets(ongoing)
                 self._send_end_txn(ongoing, True)
-        except (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError) as error:
+        except STALE_MEMBER_ERRORS as error:
             raise CommitFailedError(
                 f"the transaction was aborted because one of its consumers is no longer a group member: {error}"
             ) from error

@@ -30,6 +30,7 @@ from streamlog.errors import (
     UnknownMemberIdError,
     UnknownTopicOrPartitionError,
 )
+from streamlog.errors.protocol import STALE_MEMBER_ERRORS
 from streamlog.record import NO_LEADER_EPOCH, OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 lazy from streamlog.client.consuming.backend import Errors, GroupMember, Offsets
@@ -42,7 +43,6 @@ LAST_COMMIT_MS: Final = 1_000
 """The least time that a poll waits for the final commit of revoked partitions, because that commit is never retried."""
 KAFKA_RETENTION_MINUTES: Final = 10_080
 """Apache Kafka's default for `offsets.retention.minutes`."""
-_STALE = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
 
 
 class Undecided(Protocol):
@@ -165,7 +165,7 @@ class Commits:
                 _log_lost_commit(self._config.group_id, error)
         except UnknownTopicOrPartitionError:
             pass  # a topic was deleted; the other topics' offsets were stored
-        except (RebalanceInProgressError, *_STALE) as error:
+        except (RebalanceInProgressError, *STALE_MEMBER_ERRORS) as error:
             if force or isinstance(error, UnknownMemberIdError):  # a removed member cannot commit later
                 _log_lost_commit(self._config.group_id, error)
 

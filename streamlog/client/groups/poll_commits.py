@@ -19,16 +19,13 @@ from streamlog.client.producing.producer import tombstones_of
 from streamlog.client.producing.topic_buffer import by_partition
 from streamlog.errors import (
     CommitFailedError,
-    FencedInstanceIdError,
-    IllegalGenerationError,
     NetworkError,
-    RebalanceInProgressError,
     StreamlogError,
-    UnknownMemberIdError,
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
     VersionConflictError,
 )
+from streamlog.errors.protocol import MEMBERSHIP_ERRORS
 from streamlog.format.batch import seal_columnar
 from streamlog.format.compression import CODECS, Codec
 from streamlog.record import NO_TIMESTAMP, Record
@@ -42,13 +39,7 @@ lazy from streamlog.client.producing.producer import Producer
 lazy from streamlog.client.producing.topic_buffer import TopicBuffer
 lazy from streamlog.core.group.group_events import OffsetCommit
 
-_OUTDATED: Final = (
-    UnknownMemberIdError,
-    IllegalGenerationError,
-    FencedInstanceIdError,
-    RebalanceInProgressError,
-    UnknownTopicOrPartitionError,
-)
+_OUTDATED: Final = (*MEMBERSHIP_ERRORS, UnknownTopicOrPartitionError)
 """The errors after which a poll is handled again, because the group or an output topic has changed meanwhile."""
 type Parts = list[tuple[int, Outgoing]]
 """The records for each partition of a topic."""
