@@ -40,6 +40,14 @@ def field_of(row: Any, name: str) -> Any:
     return _ABSENT if type(row) in (str, int, float, bool, list) else getattr(row, name, _ABSENT)
 
 
+def _is_hashable(of_type: object) -> bool:
+    """Return whether a type can name a map. `Annotated` with a dict, for example, cannot."""
+    try:
+        return of_type in {of_type}
+    except TypeError:
+        return False
+
+
 class RowFields:
     """The fields of a table's declared type."""
 
@@ -55,7 +63,7 @@ class RowFields:
         for member in self._classes:
             self._add(get_origin(member) or member)
         self.format = codec.name.partition("(")[0] if not decoder.may_block else ""
-        self.identity = codec.name, of_type or codec.deserialize
+        self.identity = codec.name, of_type if of_type and _is_hashable(of_type) else codec.deserialize
         """Equal for handles that decode rows alike."""
 
     def _add(self, cls: Any) -> None:

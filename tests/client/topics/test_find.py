@@ -212,6 +212,13 @@ def test_json_objects_have_any_field(cluster, value):
     assert keys(cluster.transact(lambda transaction: transaction.find(table, table=None, self=1))) == [0, 1]
 
 
+def test_declared_type_need_not_be_hashable(cluster):
+    table = declare(cluster, Annotated[Item, {"description": "a tool"}])
+    table.write(Item(count=1), key=1)
+    table.write(Item(count=2), key=2)
+    assert keys(table.find(count=2)) == [2]
+
+
 class Cat(msgspec.Struct, tag=True):
     lives: int
 
