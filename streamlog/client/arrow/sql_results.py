@@ -22,12 +22,15 @@ import msgspec
 from streamlog.dates import date, datetime
 from streamlog.files.arrow_types import ARROW_TYPES, DECIMAL128_DIGITS, SQL_TYPES, decimal_type, named_type
 from streamlog.values.inference import KINDS, MIXED, common_kind, kinds_of, nested_columns
+from streamlog.values.numbers import digits_of
 
 _SCALARS: Final[dict[str, set[type]]] = {
     "BOOLEAN": {bool}, "INTEGER": {int}, "BIGINT": {int}, "DOUBLE": {int, float}, "STRING": {str}, "BYTES": {bytes},
     "DATE": {date}, "TIME": {time}, "TIMESTAMP": {datetime}, "INTERVAL": {timedelta},
 }  # fmt: skip
 """The Python types that the Arrow type of each SQL type holds unchanged."""
+_EMPTY_SCALE: Final = 18
+"""The scale of a decimal column that has neither a declared scale nor any values."""
 
 
 class ColumnType(Protocol):
@@ -124,9 +127,14 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_s
     if name in _SCALARS and kinds <= _SCALARS[name]:
         has_zone = name == "TIMESTAMP" and "timestamptz" in kinds_of(present)
         return named_type(arrow, ARROW_TYPES["timestamptz"] if has_zone else SQL_TYPES[name])
-    if name == "DECIMAL" and kinds <= {int, Decimal} and (declared.precision is not None or not present):
-        precision = min(declared.precision or DECIMAL128_DIGITS, DECIMAL128_DIGITS)
-        return decimal_type(arrow, precision, min(declared.scale or 0, DECIMAL128_DIGITS))
+    if name == "DECIMAL" and kinds <= {int, Decimal}:
+        if declared.precision is not None:
+            precision = min(declared.precision, DECIMAL128_DIGITS)
+            return decimal_type(arrow, precision, min(declared.scale or 0, DECIMAL128_DIGITS))
+        # Readers of several Parquet files cast them to the first one's type, so it must hold other results too.
+        if is_strict or not present:
+            scale = digits_of(map(Decimal, present))[1] if present else _EMPTY_SCALE
+            return decimal_type(arrow, DECIMAL128_DIGITS, min(scale, DECIMAL128_DIGITS))
     if name == "ARRAY" and kinds <= {list}:
         return arrow.list_(
             _arrow_type(arrow, list(chain.from_iterable(present)), declared.element, is_strict)

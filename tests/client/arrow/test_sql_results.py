@@ -1,6 +1,7 @@
 """SQL results have their declared types in Arrow, DuckDB, polars and pandas."""
 
 from collections.abc import Sequence
+from decimal import Decimal
 
 import pytest
 
@@ -122,3 +123,15 @@ def test_averages_of_decimals_are_never_decimal256(cluster):
     rows = cluster.sql("SELECT AVG(price), ARRAY[AVG(price)], STRUCT(a := AVG(price)) FROM m GROUP BY k")
     for table in (rows.arrow(), pytest.importorskip("pyarrow").table(rows)):
         assert list(map(str, table.schema.types)) == ["double", "list<item: double>", "struct<a: double>"]
+
+
+@pytest.mark.parametrize("first", [[], ["9.50"]])
+def test_results_with_decimals_of_a_class_combine_in_one_dataset(streamlog_cluster, tmp_path, first):
+    parquet = pytest.importorskip("pyarrow.parquet")
+    sales = streamlog_cluster.declare_topic("sales", key=int, value=Decimal, partitions=2)
+    for day, amounts in enumerate([first, ["1234.56"]]):
+        for amount in amounts:
+            sales.write(Decimal(amount), key=day)
+        rows = streamlog_cluster.sql("SELECT SUM(value) AS total FROM sales WHERE key = ? GROUP BY key", day)
+        parquet.write_table(arrow.table(rows), tmp_path / f"{day}.parquet")
+    assert parquet.read_table(tmp_path)["total"].to_pylist() == [*map(Decimal, first), Decimal("1234.56")]
