@@ -6,10 +6,10 @@
 Invariants:
  1. Each record becomes exactly one row. Values are validated individually before they are parsed in bulk, so
     a malformed value cannot shift the rows after it.
- 2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
+ 2. Strings remain strings, unless the record was read from CSV and has column types (see `csv_columns`). By
     default, Arrow would parse "2024-01-01" as a timestamp.
  3. Values that have a registered schema get its types (see `schemas.arrow`), and those of a declared
-    topic's handle get the types of its class (see `arrow_declared`).
+    topic get the types of its class (see `declared_columns`).
  4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. So does one
     whose integers a double would round. They are searched for only after a conversion has failed, or has given
     large numbers.
@@ -21,7 +21,6 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from functools import cache
 from importlib import import_module
 from itertools import chain, repeat
 from typing import Any, Final, cast
@@ -36,7 +35,7 @@ from streamlog.client.arrow.declared_columns import (
 )
 from streamlog.client.arrow.shapes import applied
 from streamlog.client.cluster_core import is_remote
-from streamlog.client.declarations.descriptions import description_of, descriptions_of, source_tables_of
+from streamlog.client.declarations.descriptions import descriptions_of, source_tables_of
 from streamlog.client.declarations.tables import declared_key, is_table
 from streamlog.client.declared_formats import encoding_of
 from streamlog.client.handles import Formats, UnlessDeclared
@@ -62,7 +61,7 @@ from streamlog.files.source_tables import AddedColumns
 from streamlog.files.typed_columns import BatchTypes
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.described_values import decoder_of
-from streamlog.values.descriptions import Description
+from streamlog.values.descriptions import Description, merged
 from streamlog.values.equal_keys import Identities, as_stored, key_identities
 from streamlog.values.inference import INTEGERS, MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.keys import written_key
@@ -115,11 +114,8 @@ class TopicView:
         self._declared: dict[str, DeclaredColumn] = {}
         self._imported: ImportedRows | None = None
         self._text_keys: Serde[Any] | None = None
-        if cluster is not None and formats is not None:
-            self._declare(formats, description_of(cluster, name) or Description())
-            if (column := self._declared.get("value")) and column.is_typed:
-                has_import = cache(lambda: any(writer.location for writer in descriptions_of(cluster, name)))
-                self._imported = ImportedRows(name, encoding_of(formats.value), column.check, has_import)
+        if cluster is not None:
+            self._declare(name, descriptions_of(cluster, name), formats)
         self._added_columns = self._read_added_columns(cluster, name)
         self._make_consumer = make_consumer
         self._cluster = cluster
@@ -180,23 +176,33 @@ class TopicView:
         }
         self._later = decided_spans(LogFollower(cluster, name), unread)
 
-    def _declare(self, formats: Formats, stored: Description) -> None:
-        """Use a handle's formats where the caller has given none. Other versions of its class add columns."""
-        chosen = {"key": self._key, "value": self._value}
-        for side in [side for side, given in chosen.items() if isinstance(given, UnlessDeclared)]:
-            own = encoding_of(getattr(formats, side)).as_written()
-            merged = getattr(stored, side)
+    def _declare(self, name: str, writers: list[Description], formats: Formats | None) -> None:
+        """Use the declared formats where the caller has given none. Other versions of the class add columns.
+
+        A handle without formats takes the values' class from the newest declaration. Its keys stay bytes.
+        """
+        if formats is None:
+            newest = next((writer.value for writer in reversed(writers) if writer.is_declared), None)
+            encodings = {"value": newest} if newest and newest.format in ("json", "msgpack") else {}
+        else:
+            encodings = {"key": encoding_of(formats.key), "value": encoding_of(formats.value)}
+        chosen, stored = {"key": self._key, "value": self._value}, merged(writers)
+        for side in [side for side in encodings if isinstance(chosen[side], UnlessDeclared)]:
+            own, common = encodings[side].as_written(), getattr(stored, side)
             if decoder_of(own) is not None:
                 self._declared[side] = DeclaredColumn(
-                    self._arrow, merged if merged and merged.format == own.format else own
+                    self._arrow, common if common and common.format == own.format else own
                 )
-                if side == "key" and own.format == "text" and isinstance(formats.key, TypedSerde):
+                if side == "key" and own.format == "text" and formats and isinstance(formats.key, TypedSerde):
                     self._text_keys = formats.key
             elif own.format != "schema":
                 chosen[side] = "bytes"
             elif side == "key":
                 chosen[side] = "str"
         self._key, self._value = chosen.values()
+        if (column := self._declared.get("value")) and column.is_typed:
+            has_import = any(writer.location for writer in writers)
+            self._imported = ImportedRows(name, encodings["value"], column.check, lambda: has_import)
 
     def table(self) -> Any:
         """Return all selected records as one table."""

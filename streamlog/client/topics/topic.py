@@ -388,8 +388,8 @@ class Topic[K = Any, V = Any](PartitionedTopic[K, V]):
         value columns. Records that were read from CSV get their inferred column types. A field of mixed types
         becomes text, with a warning. This method requires the `arrow` extra.
 
-        The handle of a declared topic gives the key and the columns their declared types, unless `key` or `value`
-        is passed.
+        Unless `value` is passed, the columns of a declared topic, or of a SQL query's result, have their declared
+        types. So does the key with a handle from `declare_topic`, unless `key` is passed.
 
         Args:
             value: The format of the values. `"json"` creates a column for each field of the JSON objects.

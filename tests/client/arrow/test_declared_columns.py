@@ -1,4 +1,4 @@
-"""`to_arrow` of a declared topic's handle."""
+"""`to_arrow` of a declared topic."""
 
 import asyncio
 from dataclasses import asdict, dataclass, field
@@ -42,12 +42,15 @@ def test_columns_have_the_declared_types(cluster) -> None:
     noon, total = datetime(2026, 3, 1, 12), Decimal("12345678901234567890.123456789")
     order = asdict(Order(2, total, noon, noon.replace(tzinfo=UTC), [Decimal("1.25")]))
     topic.write(Order(**order), key=2, partition=1)
-    for table in (topic.to_arrow(), topic.arrow_batches().read_all()):
+    by_name = cluster.topic("t")
+    for table in (
+        one for handle in (topic, by_name) for one in (handle.to_arrow(), handle.arrow_batches().read_all())
+    ):
         old, new = table.sort_by("key").select(list(order)).to_pylist()
         assert (old["total"], old["logo"], new) == (Decimal("0.5"), b"\xff", order)
         assert table["total"].type == arrow.decimal128(38, 9)
     assert topic.to_arrow(end=0)["id"].type == arrow.int64()
-    for table in (cluster.topic("t").to_arrow(), topic.to_arrow("json", key="bytes")):
+    for table in (by_name.to_arrow("json"), topic.to_arrow("json", key="bytes")):
         assert (table["key"].type, table["total"].type) == (arrow.binary(), arrow.string())
 
 
