@@ -224,6 +224,10 @@ class SqlSink(Sink):
             for column, kind in target.types.items()
         }
 
+    def fills_column(self, record: Record, name: str) -> bool:
+        target = self._existing(self._table_names([record])[0], record)
+        return target is not None and target.is_inferred and target.has_column(name)
+
     def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
         [name] = self._table_names([example])
         return group_use(self._existing(name, example), self._key, names, has_windows)

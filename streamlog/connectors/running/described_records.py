@@ -71,6 +71,8 @@ class DescribedRecords:
         self._columns = DescribedColumns(value)
         self._kinds = dict[str, str]()
         self._unchecked = self._shapes
+        self.undeclared = set[str]()
+        """The fields of converted values that their class lacks."""
         self.changes_records = (
             self._converts_keys or self._decode_value is not None or bool(self._decimal_headers)
         )
@@ -150,7 +152,10 @@ class DescribedRecords:
                 raise ValueError(f"field {name!r}: {error}") from None
             if cell is not None:
                 value[name] = cell
-        return self._with_json(record, value, kinds, tuple(filterfalse(value.__contains__, kinds)))
+        omitted = tuple(filterfalse(value.__contains__, kinds))
+        if kinds and len(value) + len(omitted) > len(kinds):
+            self.undeclared |= value.keys() - kinds.keys()
+        return self._with_json(record, value, kinds, omitted)
 
     def _with_remaining_types(self, record: Record) -> Record:
         """Give their types to the declared fields that a transform has left in a value."""

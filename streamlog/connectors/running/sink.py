@@ -128,6 +128,10 @@ class Sink:
         """
         return {}
 
+    def fills_column(self, record: Record, name: str) -> bool:
+        """Return whether a record's target has a column, and its rows get the defaults of new columns."""
+        return name.lower() in self.column_kinds(record)
+
     def group_use(self, example: Record, names: list[str], has_windows: bool) -> GroupUse:
         """Return which of a view's grouping columns the target of a record takes. See `group_columns.py`."""
         return GroupUse()

@@ -54,6 +54,7 @@ lazy from streamlog.client.groups.consumer_group import ConsumerGroup
 lazy from streamlog.client.producing.producer import Producer
 lazy from streamlog.client.producing.producer_batch import SendFuture
 lazy from streamlog.connectors.running.options import Options
+lazy from streamlog.values.descriptions import Description
 
 CONVERSION: Final = "VALUE_CONVERTER"
 """The stage at which a record that does not match its schema is rejected."""
@@ -118,13 +119,13 @@ class SinkConnector(Connector):
         self._replaced_rows = ReplacedRows(cluster, self._sink, self._records)
         self._newer = NewerRecords(cluster, self._records)
         self._sink.is_table = partial(has_row_keys, cluster)
-        readings = SinkReadings(cluster, name, self._has_started)
+        self._readings = SinkReadings(cluster, name, self._has_started)
         self._conversion = SinkConversion(
             cluster,
             self._sink,
             given,
             self.refusals,
-            readings,
+            self._readings,
             KeyForms(cluster, name),
             options.schema_registry_url,
         )
@@ -502,11 +503,12 @@ class SinkConnector(Connector):
         self._refuse(letters, failed, TRANSFORMATION)
         if self._export is not None:
             made = self._export.on_batch(own, made, originals)
-            if outdated := self._export.outdated:
-                kept = [at for at, original in enumerate(originals) if original.topic not in outdated]
-                made, originals = [made[at] for at in kept], [originals[at] for at in kept]
-                if not (records := [record for record in records if record.topic not in outdated]):
-                    return True
+        self._readings.check_declared(self._check_default)
+        if self._export is not None and (outdated := self._export.outdated):
+            kept = [at for at, original in enumerate(originals) if original.topic not in outdated]
+            made, originals = [made[at] for at in kept], [originals[at] for at in kept]
+            if not (records := [record for record in records if record.topic not in outdated]):
+                return True
         if self._sink.keeps_positions:
             return self._write_with_positions(records, made, originals, letters, may_wait)
         if made:
@@ -518,6 +520,22 @@ class SinkConnector(Connector):
                 refused = _with_originals(error, made, originals)
                 self._refuse(letters, refused, PUT, zip(originals, made, strict=True))
         return True
+
+    def _check_default(self, description: Description, topic: str, name: str) -> None:
+        """Raise `ConnectorError` if written rows lack a field's default, because their column is older than it."""
+        row = None if self._sink.appends else self._records.row_with_default(description, topic, name)
+        if row is None or not self._sink.fills_column(row, name):
+            return
+        # The CSV file of a table can be written again as a whole.
+        if not (
+            self._sink.has_header and self._export is not None and self._export.replaces_instead({topic})
+        ):
+            raise ConnectorError(
+                f"the target got the column {name!r} before the class had that field, so the rows of records such as "
+                f"{topic}-{row.partition}@{row.offset} lack its default. If the topic still has all records, drop the "
+                "table or delete the output to have it written again. To keep the empty cells, run once with "
+                "--append (append=True)"
+            )
 
     def _write_with_positions(
         self,

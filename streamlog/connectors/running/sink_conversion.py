@@ -126,6 +126,10 @@ class SinkConversion:
             for topic, described in self._described.items():
                 described.check_batch([record for record in originals if record.topic == topic])
             records, originals = _each(self._with_description, originals, undecodable, records, arguments)
+            for topic, described in self._described.items():
+                if self._sink.keeps_positions:
+                    self._readings.note_undeclared(topic, described.undeclared)
+                described.undeclared.clear()
         if self._uses_descriptions:
             records = _in_utf8(records)
             if sql is not None:

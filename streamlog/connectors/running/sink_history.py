@@ -1,6 +1,7 @@
 """Reread a sink's topics, and report the records that they lost before the sink read them."""
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -12,10 +13,14 @@ from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.reading.missed_tombstones import Missed, has_record_since, missed_by, note_harmless_ends
 from streamlog.client.services.derived_topics import readable_config
+from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConnectorError, IllegalStateError
 from streamlog.errors.wording import plural
+from streamlog.files.json_paths import fields_of
+from streamlog.values.described_values import UNDECODABLE, readable
+from streamlog.values.descriptions import TABLE, Description
 lazy from streamlog.client.consuming.consumer import Consumer
 lazy from streamlog.connectors.running.connector import Connector
 lazy from streamlog.record import Record, TopicPartition
@@ -71,6 +76,28 @@ class SinkHistory:
                 polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
                 own = records_for(SINK_PREFIX + self._connector.name, polled)
                 yield [record for record in own if record.offset < end]
+
+    def row_with_default(self, description: Description, topic: str, name: str) -> Record | None:
+        """Return a written row that lacks a field and now gets its default, as the sink would receive it."""
+        for tp in self._partitions(topic):
+            end = self._stored_offset(tp)
+            rows: dict[bytes | None, Record] = {}
+            for records in self.stored(tp) if end else ():
+                lacking = [
+                    record
+                    for record in records
+                    if record.offset < end and not _has_field(record, description, name)
+                ]
+                filled = {row.offset: row for row in self.prepare(lacking) if _has_default(row, name)}
+                if filled and description.kind != TABLE:
+                    return filled[min(filled)]
+                for record in records:
+                    rows.pop(record.key, None)
+                    if record.offset in filled:
+                        rows[record.key] = filled[record.offset]
+            if rows:
+                return next(iter(rows.values()))
+        return None
 
     def check_start(self, has_position: Callable[[TopicPartition], object]) -> None:
         """Warn of each topic that is new to the sink, and whose first records have been deleted."""
@@ -151,3 +178,15 @@ class SinkHistory:
 
     def _partitions(self, *topics: str) -> list[TopicPartition]:
         return [partition.topic_partition for name in topics for partition in self._cluster.topic(name)]
+
+
+def _has_field(record: Record, description: Description, name: str) -> bool:
+    with suppress(*UNDECODABLE):
+        return name in fields_of(readable(record.value, description.value) or b"")
+    return False
+
+
+def _has_default(row: Record, name: str) -> bool:
+    """Return whether a converted row has a field with a default. In a union, only some classes may have it."""
+    schema = value_schema(row)
+    return schema is not None and name in schema.defaults and name not in schema.omitted

@@ -11,6 +11,7 @@ The parts that were known then follow the topic's later descriptions, such as a 
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from typing import Final
 
 import msgspec
 
@@ -23,12 +24,17 @@ from streamlog.errors import AuthorizationError
 from streamlog.values.descriptions import Description
 lazy from streamlog.client.cluster.cluster import Cluster
 
+_UNDECLARED_MAX: Final = 1_000
+"""The number of undeclared fields after which no more are stored, for records whose fields vary freely."""
+
 
 class Reading(Description, frozen=True, omit_defaults=True):
     """A description as a sink has chosen it."""
 
     has_group_columns: bool = False
     """Whether the rows of a view get its grouping columns. The targets that 0.5.0 has begun lack them."""
+    undeclared: frozenset[str] = frozenset()
+    """The fields that the sink has received while the class lacked them. Their columns were added without a default."""
 
 
 class SinkReadings:
@@ -57,6 +63,31 @@ class SinkReadings:
     def has_group_columns(self, topic: str) -> bool:
         """Return whether a view's rows get its grouping columns, after `current` was called for its topic."""
         return (chosen := self._chosen.get(topic)) is not None and chosen.has_group_columns
+
+    def note_undeclared(self, topic: str, names: set[str]) -> None:
+        """Store that the sink is about to write fields which a topic's class lacks."""
+        if (
+            (chosen := self._chosen[topic])
+            and len(chosen.undeclared) < _UNDECLARED_MAX
+            and names - chosen.undeclared
+        ):
+            self._set_undeclared(topic, chosen, chosen.undeclared | names)
+
+    def check_declared(self, check: Callable[[Description, str, str], None]) -> None:
+        """Call `check` with the description, topic and name of each undeclared field that its class has gained."""
+        for topic, chosen in self._chosen.items():
+            if chosen and (names := chosen.undeclared & {field.name for field in chosen.columns}):
+                for name in sorted(names):
+                    check(chosen, topic, name)
+                self._set_undeclared(topic, chosen, chosen.undeclared - names)
+
+    def _set_undeclared(self, topic: str, chosen: Reading, names: frozenset[str]) -> None:
+        key = _key(self._connector, topic)
+        if stored := _stored(self._cluster).get(key):
+            reading = msgspec.structs.replace(msgspec.json.decode(stored, type=Reading), undeclared=names)
+            with suppress(AuthorizationError):  # missing rights must not stop the copy
+                write_values(self._cluster, {key: msgspec.json.encode(reading)}, TIMEOUT_MS)
+        self._chosen[topic] = msgspec.structs.replace(chosen, undeclared=names)
 
     def _choose(self, topic: str) -> Reading | None:
         self._flow_end = -1
