@@ -217,7 +217,8 @@ class FileSink(Sink):
         columns = [*names, *WINDOW * has_windows] if self.reads else []
         header = self.column_kinds(example)
         # A header that lacks all of them is the user's. One that lacks some is from before an edit of the view.
-        return GroupUse(() if header and header.keys().isdisjoint(map(str.lower, names)) else columns)
+        is_users = header and header.keys().isdisjoint(map(str.lower, names or WINDOW))
+        return GroupUse(() if is_users else columns)
 
     def is_taken_over(self, topic: str) -> bool:
         return self._output.is_taken_over()

@@ -101,6 +101,42 @@ def test_file_has_the_bounds_of_windows(cluster):
     ]
 
 
+TOTALS = """
+    CREATE STREAM clicks (page STRING);
+    INSERT INTO clicks (page, rowtime) VALUES ('a', 0);
+    CREATE TABLE v {} AS SELECT COUNT(*) AS n FROM clicks WINDOW {}
+"""
+
+
+@pytest.mark.parametrize("options", ["", "WITH (format='AVRO')"])
+@pytest.mark.parametrize(("window", "end"), [("TUMBLING (SIZE 1 DAY)", 2), ("SESSION (1 DAY)", 1)])
+@pytest.mark.parametrize("target", ["csv", "jsonl"])
+def test_file_has_the_bounds_of_windows_without_group_by(cluster, target, window, end, options):
+    sink, read = TARGETS[target]
+    cluster.sql(TOTALS.format(options, window))
+    export(cluster, sink())
+    cluster.sql("INSERT INTO clicks (page, rowtime) VALUES ('b', 0)")
+    export(cluster, sink())
+    assert [(int(row["n"]), row["window_start"], row["window_end"]) for row in read()] == [
+        (2, "1970-01-01T00:00:00Z", f"1970-01-0{end}T00:00:00Z")
+    ]
+
+
+@pytest.mark.parametrize("began", ["user", "earlier release"])
+def test_file_that_was_begun_without_bounds_keeps_its_layout(cluster, monkeypatch, began):
+    cluster.sql(TOTALS.format("", "TUMBLING (SIZE 1 DAY)"))
+    if began == "user":
+        Path("v.csv").write_text("key,n\n")
+    else:
+        reading = sink_readings.Reading
+        with monkeypatch.context() as patch:
+            patch.setattr(sink_readings, "Reading", lambda has_group_columns, **fields: reading(**fields))
+            export(cluster, connectors.file("v.csv"))
+    cluster.sql("INSERT INTO clicks (page, rowtime) VALUES ('b', 86400000)")
+    export(cluster, connectors.file("v.csv"))
+    assert lines("v.csv") == ["key,n", "all@0,1", "all@86400000,1"]
+
+
 def test_history_names_the_deleted_group(cluster):
     cluster.sql(f"CREATE TABLE v AS {VIEW}; SELECT * FROM v")
     change(cluster)

@@ -17,9 +17,10 @@ _FIELDS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 def has_key_columns(known: Declaration) -> bool:
-    """Return whether a declaration is that of a view with key columns, whose values sinks read as objects."""
+    """Return whether a declaration is that of a view with key columns or windows, whose values are objects."""
     has_objects = known.is_wrapped and known.value_format not in ("DELIMITED", "KAFKA", "NONE")
-    return known.is_result and known.kind == "TABLE" and bool(known.keys.columns) and has_objects
+    has_columns = bool(known.keys.columns) or known.keys.window_ms is not None
+    return known.is_result and known.kind == "TABLE" and has_columns and has_objects
 
 
 class KeyColumns:
