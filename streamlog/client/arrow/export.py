@@ -9,7 +9,7 @@ Invariants:
  2. Strings remain strings, unless the record was read from CSV and has column types (see `csv_columns`). By
     default, Arrow would parse "2024-01-01" as a timestamp.
  3. Values that have a registered schema get its types (see `schemas.arrow`), and those of a declared
-    topic get the types of its class (see `declared_columns`).
+    topic get the types of its class (see `declared_columns`). A query's result gets the columns and types of SQL.
  4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. So does one
     whose integers a double would round. They are searched for only after a conversion has failed, or has given
     large numbers.
@@ -49,9 +49,10 @@ from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.serde import Serde, TypedSerde
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
+from streamlog.client.topics.stale_reads import sql_export_of
 from streamlog.columns import FIELDS, Columns
 from streamlog.dates import datetime
-from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
+from streamlog.errors import AuthorizationError, ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.arrow_columns import integer_array, validate_json
@@ -68,7 +69,9 @@ from streamlog.values.keys import written_key
 from streamlog.values.numbers import DECODER, ENCODER
 from streamlog.values.shapes import with_floats
 lazy from streamlog.client.consuming.consumer import Consumer
+lazy from streamlog.client.reading.view_rows import with_sql_columns
 lazy from streamlog.client.services.cluster_clients import ClusterClients
+lazy from streamlog.client.services.sql_exports import SqlExport
 lazy from streamlog.schemas.arrow import RegisteredColumns
 
 RECORD_COLUMNS: Final = ("offset", "partition", "timestamp", "key", "headers")
@@ -114,8 +117,12 @@ class TopicView:
         self._declared: dict[str, DeclaredColumn] = {}
         self._imported: ImportedRows | None = None
         self._text_keys: Serde[Any] | None = None
+        self._sql: SqlExport | None = None
         if cluster is not None:
             self._declare(name, descriptions_of(cluster, name), formats)
+            if isinstance(self._value, UnlessDeclared) and "value" not in self._declared:
+                with suppress(AuthorizationError):  # the topic may be readable without the catalogue
+                    self._sql = sql_export_of(cluster, name)
         self._added_columns = self._read_added_columns(cluster, name)
         self._make_consumer = make_consumer
         self._cluster = cluster
@@ -301,6 +308,8 @@ class TopicView:
                 part = with_added_columns(part, self._added_columns)
                 if self._imported is not None:
                     part = with_converted_imports(part, self._imported)
+                if self._sql is not None:
+                    part = with_sql_columns(part, self._sql)
                 if self._text_keys is not None:
                     part = with_converted_keys(part, self._text_keys)
                 yield part

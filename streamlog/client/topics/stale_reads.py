@@ -7,7 +7,7 @@ from streamlog.client.cluster_core import backend_of, is_remote, runtime_of
 from streamlog.client.groups.processing import handling_worker
 from streamlog.client.reading.log_follower import LogFollower
 from streamlog.client.reading.record_decoder import AS_STORED, Spelling
-from streamlog.client.services.sql_exports import CATALOGUE, sql_export
+from streamlog.client.services.sql_exports import CATALOGUE, SqlExport, sql_export
 from streamlog.client.topics.table_replica import replica_of
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import NO_TIMESTAMP, Record
@@ -26,23 +26,30 @@ class QueryCheck:
         self._clock = runtime_of(cluster).clock
         self._due_ms = self._clock.monotonic_ms()
 
-    def run_if_due(self) -> None:
-        """Start the queries that no process runs, and wait until they have caught up. Warn if that is impossible."""
+    def run_if_due(self, *, awaits_running: bool = False) -> None:
+        """Start the queries that no process runs, and wait until they have caught up. Warn if that is impossible.
+
+        With `awaits_running`, also wait for those that are running, as a SELECT does.
+        """
         if self._clock.monotonic_ms() >= self._due_ms:
             check_may_block()
             with suppress(StreamlogError):  # the table may still be readable
-                if self._is_in_catalogue() and (export := sql_export(self._cluster, [self._topic])):
+                if export := sql_export_of(self._cluster, self._topic):
                     export.start_stopped_queries()
+                    if awaits_running:
+                        export.catch_up()
             # The check stays due until here, so that the reads of other threads also wait for the queries.
             self._due_ms = self._clock.monotonic_ms() + CHECK_SECONDS * 1000
 
-    def _is_in_catalogue(self) -> bool:
-        """Return whether SQL's catalogue mentions the topic. Other tables are spared the slow import of SQL."""
-        if CATALOGUE not in backend_of(self._cluster).topics:
-            return False
-        name = self._topic.lower().encode()
-        entries = replica_of(self._cluster, CATALOGUE).find_all().records
-        return any(name in entry.value.lower() for entry in entries if entry.value)
+
+def sql_export_of(cluster: ClusterClients, topic: str) -> SqlExport | None:
+    """Return the SQL support if the catalogue mentions a topic. Other topics are spared the slow import of SQL."""
+    if CATALOGUE not in backend_of(cluster).topics:
+        return None
+    name = topic.lower().encode()
+    entries = replica_of(cluster, CATALOGUE).find_all().records
+    is_mentioned = any(name in entry.value.lower() for entry in entries if entry.value)
+    return sql_export(cluster, [topic]) if is_mentioned else None
 
 
 def await_own_outputs(

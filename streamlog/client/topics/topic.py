@@ -450,7 +450,7 @@ class Topic[K = Any, V = Any](PartitionedTopic[K, V]):
     def _view(self, *arguments: Any) -> TopicView:
         check_outside_function("a read of Arrow data")
         if self._cluster is not None:
-            QueryCheck(self._cluster, self.name).run_if_due()
+            QueryCheck(self._cluster, self.name).run_if_due(awaits_running=True)
             await_own_outputs(self._cluster, self.name)
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
         return TopicView(

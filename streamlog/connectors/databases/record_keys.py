@@ -6,12 +6,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.client.reading.view_rows import WINDOW
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, entry_of
 from streamlog.connectors.databases.postgres_changes import TABLE
 from streamlog.connectors.databases.table_checks import first_stored, row_key
 from streamlog.connectors.databases.tables import Target, split_key
-from streamlog.connectors.running.schema_headers import WINDOW, key_schema, with_key_schema
+from streamlog.connectors.running.schema_headers import key_schema, with_key_schema
 from streamlog.connectors.running.sink import GroupUse
 from streamlog.errors import ConnectorError
 from streamlog.files.change_headers import table_of

@@ -14,6 +14,7 @@ from operator import methodcaller
 from typing import Any, Final
 
 from streamlog import pitfalls
+from streamlog.client.reading.view_rows import WINDOW
 from streamlog.connectors.databases.column_values import to_bytes, to_text, warn_of_text
 from streamlog.connectors.databases.databases import Database, execute_raw
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
@@ -26,7 +27,7 @@ from streamlog.connectors.databases.tables import INFERRED, Target, read_target,
 from streamlog.connectors.databases.text_columns import decided_value, late_types, warn_of_late_type
 from streamlog.connectors.databases.written_cells import WrittenCells
 from streamlog.connectors.running.row_descriptions import file_of
-from streamlog.connectors.running.schema_headers import WINDOW, has_binary_key, key_schema, value_schema
+from streamlog.connectors.running.schema_headers import has_binary_key, key_schema, value_schema
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import TEXT, is_missing, types_of
 from streamlog.files.csv_inference import family_of

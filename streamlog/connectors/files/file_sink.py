@@ -38,6 +38,7 @@ from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_rows
 from streamlog.files.json_paths import fields_of
 from streamlog.record import Record
 from streamlog.values.numbers import ENCODER
+lazy from streamlog.client.reading.view_rows import WINDOW
 lazy from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY
 lazy from streamlog.connectors.files.exported_keys import (
     BASE64,
@@ -51,7 +52,7 @@ lazy from streamlog.connectors.files.mixed_spellings import respelled
 lazy from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 lazy from streamlog.connectors.files.stores import PLACES, S3, store_at
 lazy from streamlog.connectors.running.missing_columns import FILE, LINE
-lazy from streamlog.connectors.running.schema_headers import OPERATION, WINDOW, key_schema, value_schema
+lazy from streamlog.connectors.running.schema_headers import OPERATION, key_schema, value_schema
 lazy from streamlog.connectors.running.sink_positions import current_positions
 lazy from streamlog.files.json_numbers import LOSSLESS
 lazy from streamlog.files.source_tables import SourceTable

@@ -40,11 +40,11 @@ from streamlog.connectors.running.sink import BatchLimits, CurrentRows, GroupUse
 from streamlog.errors import ConnectorError
 from streamlog.files.arrow_types import ARROW_TYPES
 from streamlog.record import Record
+lazy from streamlog.client.reading.view_rows import WINDOW
 lazy from streamlog.connectors.files.exported_keys import UNDECIDED
 lazy from streamlog.connectors.files.own_files import OwnFiles
 lazy from streamlog.connectors.files.stores import Store
 lazy from streamlog.connectors.running.replaced_rows import has_keys
-lazy from streamlog.connectors.running.schema_headers import WINDOW
 lazy from streamlog.connectors.running.sink_positions import current_positions
 lazy from streamlog.files.change_headers import table_of
 lazy from streamlog.files.source_tables import SourceTable

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.client.reading.view_rows import WINDOW
 from streamlog.dates import datetime
 from streamlog.files.column_types import NATIVE_HEADER
 from streamlog.record import Record
@@ -26,7 +27,6 @@ OPERATION: Final = "_op"
 """The field that marks each change in the history of a table, and the header of a record that has been given it."""
 SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_SCHEMA, NATIVE_HEADER, DELETED_GROUP)
 """The headers that describe types, and so never become columns."""
-WINDOW: Final = ("window_start", "window_end")
 """The columns for the window of a key."""
 _BINARY: Final = re.compile("[\x00-\x08\x0e-\x1a\udc80-\udcff]")
 """Matches invalid UTF-8, and the control characters that are neither whitespace nor separators."""
