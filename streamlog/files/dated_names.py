@@ -15,6 +15,12 @@ _TIME: Final = r"[-_T ]?[0-2]\d(?:[-_.:]?[0-5]\d){0,2}"
 _DATE: Final = re.compile(rf"(?<!\d){_YEAR}(?:[-_./]?{_MONTH}[-_./]?{_DAY}(?:{_TIME})?|[-_./]{_MONTH})(?!\d)")
 _YEAR_LAST: Final = re.compile(rf"(?<!\d)\d\d?([-_.])\d\d?\1{_YEAR}(?!\d|\1{_MONTH}\1{_DAY})")
 """In 31.01.2026_09, the year and the hour would otherwise be taken for a month."""
+_DOWNLOAD_NUMBER: Final = re.compile(r" ?\(\d+\)(?=\.[^/]*$)")
+
+
+def first_download(path: str) -> str:
+    """Return a path without the number that a browser adds when it downloads a file again, as in sales (1).csv."""
+    return _DOWNLOAD_NUMBER.sub("", path)
 
 
 def has_date(path: str) -> bool:
@@ -26,13 +32,13 @@ class DatedName(NamedTuple):
     """A path, divided into its dates and the rest."""
 
     series: str
-    """The path with its dates and random IDs masked."""
+    """The path with its dates and random IDs masked, and without a download number."""
     dates: tuple[str, ...]
     """The digits of each date, including any time of day."""
 
     @classmethod
     def of(cls, path: str) -> DatedName:
-        masked = _YEAR_LAST.sub("?", RANDOM_ID.sub("*", path))
+        masked = _YEAR_LAST.sub("?", RANDOM_ID.sub("*", first_download(path)))
         dates = tuple(re.sub(r"\D", "", date) for date in _DATE.findall(masked))
         return cls(_DATE.sub("#", masked), dates)
 

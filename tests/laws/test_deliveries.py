@@ -122,6 +122,71 @@ def test_latest_day_wins(cluster, format, name, order, runs):
     assert pipeline.queried() == exported("sqlite", "first") == as_text([(1, 3)])
 
 
+def table_import(cluster, format, **options):
+    cluster.declare_topic("first", key=int, value=Row, table=True, partitions=2)
+    return folder_import(cluster, format, key="id", **options)
+
+
+@cells(
+    format=FILE_FORMATS | {"json": "json"},
+    name={"dated": "s-2026-01-0{}", "year_last": "s-0{}.01.2026", "undated": "s{}"},
+    numbers={"second": ("", " (1)"), "third": ("(1)", "(2)"), "unnumbered": (" (1)", "")},
+    runs=axis("one_run", "daily_runs", "archived"),
+)
+def test_numbered_download_reverts_no_row_of_a_table(cluster, format, name, numbers, runs):
+    pipeline = table_import(cluster, format)
+    first, second = numbers
+    for day, number, rows in (5, first, ROWS), (6, "", [(1, 11)]), (5, second, ROWS):
+        path = f"in/{name.format(day)}{number}.{format}"
+        deliver(path, rows)
+        if runs != "one_run":
+            pipeline.run()
+        if runs == "archived":
+            os.rename(path, os.path.basename(path))
+    for _ in range(2):
+        pipeline.run()
+        assert pipeline.queried() == as_text([(1, 11), (2, 20)])
+
+
+@cells(format=FILE_FORMATS, table=axis("declared", "append"), n={"equal": 20, "corrected": 21})
+def test_numbered_download_of_an_older_day_is_a_late_file(cluster, format, table, n):
+    if table == "declared":
+        pipeline = table_import(cluster, format)
+    else:
+        pipeline = folder_import(cluster, format, key="id", append=True)
+    for day, rows in ("05", ROWS), ("06", [(1, 11)]), ("05 (1)", [(1, 10), (2, n)]):
+        deliver(f"in/s-2026-01-{day}.{format}", rows)
+        pipeline.run()
+    assert pipeline.queried() == as_text([(1, 11), (2, n)])
+
+
+@cells(
+    names={
+        "days": ["s-2026-01-05", "s-2026-01-06", "s-2026-01-07"],
+        "numbered_day": ["s-2026-01-05", "s-2026-01-06", "s-2026-01-07 (1)"],
+        "downloads": ["s", "s (1)", "s (2)"],
+    }
+)
+def test_snapshot_that_returns_to_earlier_content_is_applied(cluster, names):
+    pipeline = table_import(cluster, "csv")
+    for name, n in zip(names, (10, 11, 10), strict=True):
+        deliver(f"in/{name}.csv", [(1, n), (2, 20)])
+        pipeline.run()
+        assert pipeline.queried() == as_text([(1, n), (2, 20)])
+
+
+def test_numbered_download_does_not_hide_that_the_first_one_loses_a_row(cluster, warned):
+    pipeline = table_import(cluster, "csv")
+    for name in "s", "s (1)":
+        deliver(f"in/{name}.csv", ROWS)
+        pipeline.run()
+    deliver("in/s.csv", ROWS[1:])
+    pipeline.follow(pipeline.failure(warned))
+    os.remove("in/s (1).csv")
+    pipeline.run()
+    assert pipeline.queried() == as_text(ROWS[1:])
+
+
 @cells(names={"numbers": ["p.2", "p.1", "p"], "dates": ["p-2026-01-01", "p-2026-01-02", "p"]})
 def test_rotated_files_keep_their_order(cluster, names):
     for number, name in enumerate(names):

@@ -1,7 +1,6 @@
 """Stop a new export that does not simply add rows: it renames a column, or replaces or repeats earlier files."""
 
 import os
-import re
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable
@@ -21,14 +20,12 @@ from streamlog.connectors.running.row_descriptions import file_of
 from streamlog.errors import AuthorizationError, ConnectorError
 from streamlog.files.csv_options import CsvOptions
 from streamlog.files.csv_reader import CsvReader
-from streamlog.files.dated_names import RANDOM_ID, DatedName, has_date
+from streamlog.files.dated_names import RANDOM_ID, DatedName, first_download, has_date
 from streamlog.record import Record
 lazy from streamlog.files.documents import split_documents
 
 REPEATED_ROWS_MIN: Final = 2
 """Fewer equal rows at the start of two files may be a coincidence."""
-_DOWNLOAD_NUMBER: Final = re.compile(r" ?\(\d+\)(?=\.[^/]*$)")
-"""What a browser adds to the name of a file that it downloads again."""
 
 
 class RenamedColumns:
@@ -141,8 +138,8 @@ class EarlierFiles:
         series = self._by_series[name.series]
         index = bisect_left(series, name.dates, key=lambda entry: entry[0])
         earlier = [series[index - 1][1]] if index else []
-        if (first_download := _DOWNLOAD_NUMBER.sub("", file.path)) != file.path:
-            earlier += [self._logs[number] for number in self._by_name[first_download]]
+        if (first := first_download(file.path)) != file.path:
+            earlier += [self._logs[number] for number in self._by_name[first]]
         for log in earlier:
             if _repeats(file, log, csv):
                 return f"begins with all rows of {log.name}"

@@ -43,7 +43,7 @@ from streamlog.connectors.files.file_names import (
 )
 from streamlog.connectors.running.positions import TrackedPosition
 from streamlog.errors import StreamlogError
-from streamlog.files.dated_names import DatedName
+from streamlog.files.dated_names import DatedName, first_download
 
 MARKS_MAX: Final = 4
 HEAD_STEP: Final = 16
@@ -189,6 +189,8 @@ class Logs:
         """The newest files by directory (None for all), stem and masked name. It is filled on first use."""
         self._rotated: dict[str, set[str]] = {}
         """The logs that have left their path, by that path."""
+        self._downloads: dict[str, set[str]] = {}
+        """The logs by their name without a download number. It is filled on first use."""
 
     def __getitem__(self, number: str) -> Log:
         return self.by_number[number]
@@ -236,6 +238,7 @@ class Logs:
         self._files = {}
         self._by_head = {}
         self._by_stem = {}
+        self._downloads = {}
         self._verified = set()
         self._homeless = set(self.by_number)
         self._by_name = {}
@@ -321,7 +324,12 @@ class Logs:
     # -- identification --------------------------------------------------------------------------------------
 
     def identify(
-        self, file: ListedFile, is_export: bool = False, reuses_names: bool = False, has_keys: bool = False
+        self,
+        file: ListedFile,
+        is_export: bool = False,
+        reuses_names: bool = False,
+        has_keys: bool = False,
+        is_table: bool = False,
     ) -> tuple[str | None, ListedFile | None]:
         """Decide which log a file holds.
 
@@ -330,6 +338,7 @@ class Logs:
             is_export: Whether the file may be a second download of an earlier one.
             reuses_names: Whether the user has said that new rows arrive under the names of earlier files.
             has_keys: Whether its rows have keys, so that a later export may have overwritten them.
+            is_table: Whether each key has one current row, which a download under another number would revert.
 
         Returns:
             The number of the log to read from the file, or None if it has nothing to read. If the file is a
@@ -353,10 +362,12 @@ class Logs:
             is_complete = False
         continued_bytes = 0 if number is None else self[number].last_mark.position
         if is_export and (number != own or not continued_bytes):
-            earlier = self._earlier_download(file, reuses_names)
+            earlier = self._earlier_download(file, self._earlier_logs(file.path), reuses_names)
+            if earlier is None and is_table:
+                earlier = self._earlier_download(file, self._downloads_of(file.path), reuses_names)
             if earlier is not None and self[earlier].last_mark.position >= continued_bytes:
                 return self._attach(
-                    earlier if earlier in self._homeless else self._duplicate(earlier), file
+                    earlier if earlier in self._homeless else self._duplicate(earlier, file.path), file
                 ), None
         log = self[number] if number is not None and self[number].last_mark.position else None
         is_known = log is not None and number == own and (is_complete or log.path == file.path)
@@ -391,9 +402,16 @@ class Logs:
             if self[number].name == path and self[number].last_mark.position
         ]
 
-    def _earlier_download(self, file: ListedFile, reuses_names: bool) -> str | None:
-        """Return the last log at a file's path if the file repeats it, even if that is short or was archived."""
-        numbers = self._earlier_logs(file.path)
+    def _downloads_of(self, path: str) -> list[str]:
+        """Return the logs that were read at a path with any download number, such as sales.csv and sales (1).csv."""
+        if not self._downloads:
+            for number, log in self.by_number.items():
+                self._downloads.setdefault(first_download(log.name), set()).add(number)
+        numbers = self._downloads.get(first_download(path), ())
+        return [number for number in numbers if self[number].last_mark.position]
+
+    def _earlier_download(self, file: ListedFile, numbers: list[str], reuses_names: bool) -> str | None:
+        """Return the last of the logs `numbers` if a file repeats it, even if that is short or was archived."""
         if not numbers:
             return None
         number: str = max(numbers, key=int)
@@ -405,11 +423,13 @@ class Logs:
         # A name such as today.csv may have the rows of another day, which happen to begin in the same way.
         return number if not reuses_names and end_of(file) == log.last_mark else None
 
-    def _duplicate(self, number: str) -> str:
+    def _duplicate(self, number: str, name: str) -> str:
         """Add a log with the progress of one that keeps its own file, and return its number."""
         self._last_number += 1
         duplicate = str(self._last_number)
-        self.by_number[duplicate] = msgspec.structs.replace(deepcopy(self[number]), inode=0, written=())
+        self.by_number[duplicate] = msgspec.structs.replace(
+            deepcopy(self[number]), inode=0, name=name, written=()
+        )
         return duplicate
 
     def may_hold(self, file: ListedFile, number: str) -> bool:
@@ -600,6 +620,8 @@ class Logs:
         log.finished = ()
         if name != file.path:
             self._rotated.setdefault(name, set()).add(number)
+        if self._downloads:
+            self._downloads.setdefault(first_download(name), set()).add(number)
         if not log.written or (not log.last_mark.position and log.copied is None):
             log.written = file.modified_ns, file.modified_ns
         if log.since is None:

@@ -533,8 +533,9 @@ class FileSource(Source):
         options = self._options
         self.unfinished.discard(path)
         self.growing.discard(path)
+        is_table = self._repeated_keys is not None and self._repeated_keys.is_table
         number, original = self._logs.identify(
-            file, options.holds_data(given_path), options.append, bool(options.key)
+            file, options.holds_data(given_path), options.append, bool(options.key), is_table
         )
         if number is None:
             self._reports.clear_file(path)
