@@ -238,6 +238,36 @@ def test_corrected_day_without_a_key_is_reported(cluster, warned, format, name, 
 
 
 @cells(
+    topic=axis("declared", "declared_without_key", "stream", "repeated_keys", "transformed"),
+    content=axis("corrected", "new"),
+)
+def test_advice_for_an_overwritten_file_of_events_gives_the_right_total(cluster, warned, topic, content):
+    def run(to, **options):
+        if topic.startswith("declared"):
+            cluster.declare_topic(to, key=int if key else None, value=Row, partitions=2)
+        source = connectors.files("in", format="csv", key=key, **options)
+        copy(cluster, source, to=to, transform=(lambda record: record) if topic == "transformed" else None)
+        return sum(row.n for row in cluster.sql(f"SELECT n FROM {to}"))
+
+    key = None if topic == "declared_without_key" else "id"
+    second_id = 1 if topic == "repeated_keys" else 2
+    deliver("in/s-2026-01-05.csv", [(1, 10), (second_id, 7)])
+    assert run("t") == 17
+    if topic == "stream":
+        cluster.sql("CREATE STREAM t (id INT, n INT)")
+    deliver("in/s-2026-01-05.csv", [(1, 20), (second_id, 7)] if content == "corrected" else [(3, 5)])
+    with pytest.raises(
+        ConnectorError, match=r"current files into a new topic\. If it has only new rows, add --append"
+    ):
+        run("t")
+    warned.take()
+    if content == "corrected":
+        assert run("corrected") == 27
+    else:
+        assert run("t", append=True) == 22
+
+
+@cells(
     case={
         "undated": ("today.csv", "done/today.csv", {}),
         "rotated": ("2026-01-01.csv", "in/2026-01-01.csv.1", {}),
@@ -278,6 +308,20 @@ def test_cumulative_file_is_reported(cluster, warned, format, rows, runs):
     warned.take()
     run(second, to="latest", replace=True)
     assert as_text(cluster.sql("SELECT id, n FROM latest")) == as_text([*rows, (0, 5)])
+
+
+@cells(name={"next_day": "s-2026-01-06", "second_download": "s-2026-01-05 (1)"})
+def test_advice_for_a_cumulative_file_of_events_gives_the_right_rows(cluster, warned, name):
+    for topic in "first", "second":
+        cluster.declare_topic(topic, key=int, value=Row, partitions=2)
+    pipeline = folder_import(cluster, "csv", key="id")
+    deliver("in/s-2026-01-05.csv", ROWS)
+    deliver(f"in/{name}.csv", [*ROWS, (3, 30)])
+    assert "files, without that earlier one, into a new topic. If" in pipeline.failure(warned)
+    os.remove("in/s-2026-01-05.csv")
+    pipeline.topic = "second"
+    pipeline.run()
+    assert pipeline.queried() == as_text([*ROWS, (3, 30)])
 
 
 @cells(

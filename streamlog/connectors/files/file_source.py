@@ -598,19 +598,31 @@ class FileSource(Source):
             check_utf_8(chunks_of(file, options.csv.encoding))
         if options.append or not self._holds_rows(file.path):
             return
+        files = "the current files"
         problem = self._earlier().replacement(file)
         if problem and keys and keys.is_table:
             given_path = self._links.get(file.path, file.path)
             problem = None if keys.keeps_rows(given_path, partial(self._all_records, file)) else problem
         if not problem and options.format != "parquet":
+            files = "the files, without that earlier one,"
             problem = self._earlier().repetition(file, options.csv if options.format == "csv" else None)
             problem = None if problem and keys and keys.is_table else problem
         if problem:
+            is_correctable = keys is not None and keys.takes_corrections
+            into = "" if is_correctable else " into a new topic"
+            option = " with --replace (replace=True)" if is_correctable or self._may_number_rows() else ""
             raise ConnectorError(
                 f"{file.path} {problem}, and the topic would also keep the earlier rows. To correct or delete rows, "
-                f"import the current files{'' if options.key else ' into a new topic'} with --replace (replace=True). "
-                f"If it has only new{' or corrected' if options.key else ''} rows, add --append (append=True)"
+                f"import {files}{into}{option}. "
+                f"If it has only new{' or corrected' if is_correctable else ''} rows, add --append (append=True)"
             )
+
+    def _may_number_rows(self) -> bool:
+        """Return whether `replace` could make a table of these files, with the numbers of their rows as keys."""
+        destination = self.destination
+        if destination is None or destination.is_transformed or self._options.key:
+            return False
+        return not declarations_of(destination.cluster, destination.topic)
 
     def _all_records(self, file: ListedFile) -> Iterator[Record]:
         """Yield the readable records of a whole file, without changing or reporting anything."""

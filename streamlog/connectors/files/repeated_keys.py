@@ -64,6 +64,11 @@ class RepeatedKeys:
         """Whether each key has one current row."""
         return (self._declared_kind or self.rows.kind) == TABLE
 
+    @property
+    def takes_corrections(self) -> bool:
+        """Whether the topic is a table, or `append` or `replace` would make it one."""
+        return self.is_table or (self.rows.key_use == UNIQUE and self._declared_kind != EVENTS)
+
     def needs_keys(self, records: list[Record]) -> bool:
         """Return whether the topic is a table or becomes one with these records, so that it would omit keyless ones."""
         keys = [record.key for record in records if record.key is not None]
