@@ -117,8 +117,8 @@ def test_null_strings_apply_to_text_columns(cli, load):
 
 @pytest.mark.parametrize(("flags", "lines"), [(("--no-strip-cr",), b"a\r\nb\r\n"), ((), b"a\nb\n")])
 def test_windows_lines_need_no_warning(cli, flags, lines):
-    Path("app.log").write_bytes(b"a\r\nb\r\n")
-    assert not cli("connect", "./app.log", "t", *flags).err
+    Path("windows.log").write_bytes(b"a\r\nb\r\n")  # other tests' folders have rotated copies of app.log
+    assert not cli("connect", "./windows.log", "t", *flags).err
     assert cli("consume", "t").out == lines
 
 
