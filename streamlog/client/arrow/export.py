@@ -49,10 +49,9 @@ from streamlog.client.reading.topic_types import TopicTypes
 from streamlog.client.serde import Serde, TypedSerde
 from streamlog.client.services.schema_presence import may_have_schemas
 from streamlog.client.services.staleness import check_topics, reject_recreated_topics, topic_ids
-from streamlog.client.topics.stale_reads import sql_export_of
 from streamlog.columns import FIELDS, Columns
 from streamlog.dates import datetime
-from streamlog.errors import AuthorizationError, ConfigError, DeserializationError, UnsupportedOperationError
+from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
 from streamlog.files.arrow_columns import integer_array, validate_json
@@ -107,6 +106,7 @@ class TopicView:
         *,
         cluster: ClusterClients | None = None,
         formats: Formats | None = None,
+        sql: SqlExport | None = None,
     ) -> None:
         """Validate the arguments and resolve the offset ranges. `count` is the number of partitions."""
         self._arrow, self._json = _pyarrow()
@@ -117,12 +117,9 @@ class TopicView:
         self._declared: dict[str, DeclaredColumn] = {}
         self._imported: ImportedRows | None = None
         self._text_keys: Serde[Any] | None = None
-        self._sql: SqlExport | None = None
         if cluster is not None:
             self._declare(name, descriptions_of(cluster, name), formats)
-            if isinstance(self._value, UnlessDeclared) and "value" not in self._declared:
-                with suppress(AuthorizationError):  # the topic may be readable without the catalogue
-                    self._sql = sql_export_of(cluster, name)
+        self._sql = sql if isinstance(self._value, UnlessDeclared) and "value" not in self._declared else None
         self._added_columns = self._read_added_columns(cluster, name)
         self._make_consumer = make_consumer
         self._cluster = cluster

@@ -49,7 +49,7 @@ def with_sql_columns(part: Columns, sql: SqlExport) -> Columns:
     records = sql.with_types(records)
     if view is not None:
         for index, group in enumerate(groups_of(view, part.keys, view.has_windows)):
-            if (value := records[index].value) and (value := with_columns(value, group, view.order)):
+            if value := with_columns(records[index].value or b"", group, view.order):
                 records[index] = view.with_types(replace(records[index], value=value))
     return replace(
         part, values=[record.value for record in records], headers=[record.headers for record in records]

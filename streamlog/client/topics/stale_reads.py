@@ -26,23 +26,29 @@ class QueryCheck:
         self._clock = runtime_of(cluster).clock
         self._due_ms = self._clock.monotonic_ms()
 
-    def run_if_due(self, *, awaits_running: bool = False) -> None:
-        """Start the queries that no process runs, and wait until they have caught up. Warn if that is impossible.
-
-        With `awaits_running`, also wait for those that are running, as a SELECT does.
-        """
+    def run_if_due(self) -> None:
+        """Start the queries that no process runs, and wait until they have caught up. Warn if that is impossible."""
         if self._clock.monotonic_ms() >= self._due_ms:
             check_may_block()
             with suppress(StreamlogError):  # the table may still be readable
-                if export := sql_export_of(self._cluster, self._topic):
+                if export := _export_of(self._cluster, self._topic):
                     export.start_stopped_queries()
-                    if awaits_running:
-                        export.catch_up()
             # The check stays due until here, so that the reads of other threads also wait for the queries.
             self._due_ms = self._clock.monotonic_ms() + CHECK_SECONDS * 1000
 
 
-def sql_export_of(cluster: ClusterClients, topic: str) -> SqlExport | None:
+def caught_up_export(cluster: ClusterClients, topic: str) -> SqlExport | None:
+    """Wait for a topic's queries, even the running ones, as a SELECT does. Return its SQL support, if it has any."""
+    check_may_block()
+    export = None
+    with suppress(StreamlogError):  # the topic may still be readable
+        if export := _export_of(cluster, topic):
+            export.start_stopped_queries()
+            export.catch_up()
+    return export
+
+
+def _export_of(cluster: ClusterClients, topic: str) -> SqlExport | None:
     """Return the SQL support if the catalogue mentions a topic. Other topics are spared the slow import of SQL."""
     if CATALOGUE not in backend_of(cluster).topics:
         return None

@@ -28,7 +28,7 @@ lazy from streamlog.client.notebook_tables import topic_html
 lazy from streamlog.client.running_function import check_outside_function
 lazy from streamlog.client.services.cluster_clients import ClusterClients
 lazy from streamlog.client.services.superseded_copies import check_compactable
-lazy from streamlog.client.topics.stale_reads import QueryCheck, await_own_outputs
+lazy from streamlog.client.topics.stale_reads import await_own_outputs, caught_up_export
 lazy from streamlog.client.topics.topic_following import FollowedRecords
 lazy from streamlog.client.topics.topic_reading import DecodingPolicy, check_selection
 lazy from streamlog.client.topics.topic_records import TopicRecords
@@ -449,8 +449,9 @@ class Topic[K = Any, V = Any](PartitionedTopic[K, V]):
 
     def _view(self, *arguments: Any) -> TopicView:
         check_outside_function("a read of Arrow data")
+        sql = None
         if self._cluster is not None:
-            QueryCheck(self._cluster, self.name).run_if_due(awaits_running=True)
+            sql = caught_up_export(self._cluster, self.name)
             await_own_outputs(self._cluster, self.name)
         make_consumer = partial(self._make_consumer, **_VIEW_CONSUMER_OPTIONS)
         return TopicView(
@@ -460,6 +461,7 @@ class Topic[K = Any, V = Any](PartitionedTopic[K, V]):
             *arguments,
             cluster=self._cluster,
             formats=self._formats,
+            sql=sql,
         )
 
     def delete(self) -> None:
