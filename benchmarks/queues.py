@@ -109,7 +109,7 @@ class LiteQueue:
         import litequeue
 
         self.queue = litequeue.LiteQueue(cell.directory / "litequeue.db", timeout=TIMEOUT_SECONDS)
-        self.unfinished, self.sync = self.queue.qsize, cell.sync
+        self.unfinished, self.sync = self.queue.active_count, cell.sync
         set_synchronous(self.queue.conn, cell.sync)
 
     def put(self, job: bytes) -> None:
@@ -123,7 +123,7 @@ class LiteQueue:
         while True:
             while (message := self.queue.pop()) is not None:
                 handler(message.data)
-                self.queue.done(message.message_id)
+                self.queue.done(message.message_id, claim_id=message.claim_id)
                 finished = time.monotonic()
             if stop_at_end:
                 return finished

@@ -55,7 +55,9 @@ def class_path() -> str:
     source = Path(__file__).with_name("NexmarkPeer.java")
 
     def compile(path: Path) -> None:
-        subprocess.run(["javac", "-proc:none", "-cp", libraries, "-d", str(path), str(source)], check=True)
+        # Flink inspects the bytecode of q14's function, and cannot read that of Java 25.
+        options = ["--release", "17", "-proc:none", "-cp", libraries, "-d", str(path)]
+        subprocess.run(["javac", *options, str(source)], check=True)
         services = path / "META-INF" / "services"
         services.mkdir(parents=True)
         (services / "org.apache.flink.table.factories.Factory").write_text("NexmarkPeer$SideInput\n")

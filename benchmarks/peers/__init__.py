@@ -10,14 +10,12 @@ from benchmarks.harness import UnavailableError
 
 REQUIREMENTS = {
     "bytewax": ["bytewax==0.21.1"],
-    "pathway": [
-        "pathway==0.33.0",
-        "opentelemetry-api==1.27.0",
-    ],  # Pathway fails to start with later versions.
+    # Pathway fails to start with later versions of OpenTelemetry.
+    "pathway": ["pathway==0.33.0", "opentelemetry-api==1.27.0"],
     "quix": ["quixstreams==3.28.2"],
 }
-PYTHONS = {"bytewax": "python3.12", "pathway": "python3.14", "quix": "python3.14"}
-"""The newest Python for which each peer and its dependencies have builds."""
+PYTHONS = {"bytewax": "python3.12", "pathway": "python3.12", "quix": "python3.14"}
+"""The Python of each peer. Bytewax has no builds for later ones, and Pathway's version of protobuf fails on 3.14."""
 INSTALL_SECONDS = 900
 
 
