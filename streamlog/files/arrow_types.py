@@ -3,7 +3,7 @@
     Output                       Decimal                                  Time with a zone
     export of a class or schema  its digits, at least 38 for a class      UTC
     export of CSV rows           38 or 76 digits                          UTC
-    SQL result                   its declared digits, at most 38          UTC
+    SQL result                   its declared digits (at most 38), or 38  UTC
     Parquet sink                 38 digits                                UTC
 
 Each function takes the `pyarrow` module, because it is optional.
