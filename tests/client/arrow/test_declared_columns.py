@@ -78,8 +78,16 @@ def test_record_of_another_type_is_reported(cluster, value: bytes) -> None:
     topic.write(Order(1))
     with cluster.producer() as producer:
         producer.send("t", value)
-    with pytest.raises(DeserializationError, match="record 1 of t-0"):
-        topic.to_arrow()
+    for handle in (topic, cluster.topic("t")):
+        with pytest.raises(DeserializationError, match="record 1 of t-0"):
+            handle.to_arrow()
+
+
+def test_json_format_reads_a_record_that_does_not_fit(cluster) -> None:
+    cluster.declare_topic("t", value=Order)
+    with cluster.producer() as producer:
+        producer.send("t", b'{"total":"much"}')
+    assert cluster.topic("t").to_arrow(value="json")["total"].to_pylist() == ["much"]
 
 
 def test_asyncio_handle_has_the_declared_types() -> None:
@@ -87,6 +95,8 @@ def test_asyncio_handle_has_the_declared_types() -> None:
         async with aio.open(":memory:") as cluster:
             topic = await cluster.declare_topic("t", key=int, value=Order)
             await topic.write(Order(1), key=7)
-            return await topic.to_arrow()
+            return await topic.to_arrow(), await cluster.topic("t").to_arrow()
 
-    assert asyncio.run(export()).select(["key", "total"]).to_pylist() == [{"key": 7, "total": Decimal("0.5")}]
+    declared, by_name = asyncio.run(export())
+    assert declared.select(["key", "total"]).to_pylist() == [{"key": 7, "total": Decimal("0.5")}]
+    assert by_name["total"].to_pylist() == [Decimal("0.5")]

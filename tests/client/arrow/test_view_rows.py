@@ -6,6 +6,8 @@ from decimal import Decimal
 
 import pytest
 
+from tests.support.backend_kinds import cluster_of_kind
+
 pytest.importorskip("pyarrow")
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)
@@ -64,3 +66,17 @@ def test_windows_have_their_bounds(cluster, grouping):
 def test_json_format_gives_the_stored_fields(cluster):
     cluster.sql("CREATE TABLE v AS SELECT day, SUM(amount) AS total FROM sales GROUP BY day")
     assert cluster.topic("v").to_arrow("json")["total"].to_pylist() == ["112.75"]
+
+
+@pytest.mark.parametrize("kind", ["guest", "kafka"])
+def test_other_backends_give_the_same_columns(kind, tmp_path):
+    with cluster_of_kind(kind, tmp_path) as cluster:
+        sales = cluster.declare_topic("sales", key=int, value=Sale, partitions=2)
+        sales.write(Sale("7", NOON.date(), NOON, Decimal("9.50")), key=1)
+        cluster.sql("CREATE TABLE v AS SELECT day, SUM(amount) AS total FROM sales GROUP BY day")
+        assert rows_of(cluster.topic("v").to_arrow(), ["day", "total"]) == [
+            {"day": NOON.date(), "total": Decimal("9.50")}
+        ]
+        assert cluster.topic("sales").to_arrow().select(["at", "amount"]).to_pylist() == [
+            {"at": NOON, "amount": Decimal("9.50")}
+        ]
