@@ -1,3 +1,3 @@
 """The single definition of the package version."""
 
-VERSION = "0.5.1.dev1"
+VERSION = "0.6.0"
