@@ -1,5 +1,6 @@
 """Start, call and stop the processes of the service."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -8,6 +9,7 @@ import time
 from multiprocessing import Pipe
 
 from tests.acceptance.crashing_processes import ROOT
+from tests.acceptance.month.usage import WITHOUT_THREAD_CACHES
 
 ROLES = ("web", "billing", "mailer", "totals", "picking", "report")
 NAMES = [f"{role}-{number}" for number in (0, 1) for role in ROLES]
@@ -46,6 +48,7 @@ class Child:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "tests.acceptance.month.child", *arguments],
                 cwd=ROOT,
+                env=os.environ | WITHOUT_THREAD_CACHES,
                 stdout=mails,
                 stderr=log,
                 pass_fds=[remote.fileno()],

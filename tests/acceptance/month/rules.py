@@ -7,7 +7,7 @@ from statistics import median_low
 GROWTH_ALLOWED = {"objects": 2_000, "malloc bytes": 200_000, "threads": 0, "descriptors": 0}
 """By how much a measurement may rise from each third of the days to the next, which is 6,000 orders later.
 
-Latency histograms and the allocator's thread caches are still filling, and can take over half of this.
+Latency histograms are still filling, and can take about half of this.
 """
 
 EXPECTED_WARNINGS = (

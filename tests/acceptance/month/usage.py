@@ -17,6 +17,8 @@ from streamlog import Record, metrics
 MALLINFO_FIELDS = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
 FREE_LIST_LENGTH = 4_096
 """`SPARE_MAX` of the C extension."""
+WITHOUT_THREAD_CACHES = {"GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}
+"""glibc counts the freed blocks in each thread's cache as used. The owner's threads gather a megabyte of them."""
 
 
 class MallocInfo(ctypes.Structure):
