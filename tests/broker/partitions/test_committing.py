@@ -109,7 +109,8 @@ def test_commits_of_one_turn_see_each_other(cluster, monkeypatch, read_bytes):
     assert accepted == [True, True, False, False, True, False, True]
 
 
-def test_concurrent_commits_read_each_batch_once(cluster):
+def test_concurrent_commits_read_each_batch_once(cluster, monkeypatch):
+    monkeypatch.setattr("streamlog.broker.turns.turn.TURN_MS_MAX", 3_600_000)  # or a slow turn is split
     with mock.patch.object(log, "parse_batch", wraps=log.parse_batch) as parse_batch:
         results = update_in_one_turn(cluster, [b"%d" % number for number in range(50)])
     assert [result.base_offset for result in results] == list(range(50))
