@@ -551,17 +551,21 @@ class Logs:
     def _add_short_copy(self, file: ListedFile, head: bytes) -> bool:
         """Record a file as the copy of a homeless log if it is one. Return whether it is."""
         for number in sorted(self._homeless):
-            if self._is_short_copy(file, head, self[number]) and not self._has_successor(self[number]):
+            if self._is_short_copy(file, head, self[number]) and not self._has_successor(self[number], file):
                 self._record_copy(file, head, end_of(file), number)
                 return True
         return False
 
-    def _has_successor(self, log: Log) -> bool:
-        """Return whether a rotated file holds all of a homeless log."""
+    def _has_successor(self, log: Log, file: ListedFile) -> bool:
+        """Return whether a rotated file holds all of a homeless log, or is a later short copy than `file`.
+
+        Rotation makes one copy before it truncates. So `file` is then another log with the same first lines.
+        """
         for other in self._files.values():
             if _is_rotation_of(other.path, log):
+                is_later = file.modified_ns < other.modified_ns <= log.written[1]
                 with suppress(StreamlogError):
-                    if holds(other, log):
+                    if holds(other, log) or (is_later and self._is_short_copy(other, head_of(other), log)):
                         return True
         return False
 

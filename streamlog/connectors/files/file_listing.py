@@ -72,7 +72,7 @@ def in_rotation_order(files: list[ListedFile], name_of: Callable[[ListedFile], s
     by_log: dict[tuple[str, str], list[tuple[tuple[int, ...], int]]] = {}
     for index, file in enumerate(files):
         _, rank = rotation_rank(os.path.basename(file.path))
-        by_log.setdefault(_log_of(file, name_of), []).append((rank, index))
+        by_log.setdefault(log_of(file, name_of), []).append((rank, index))
     ordered = list(files)
     for (_, original), ranked in by_log.items():
         # The numbers of part-1 and part-2 do not come from rotation.
@@ -86,14 +86,14 @@ def next_in_rotation(
     file: ListedFile, files: Iterable[ListedFile], name_of: Callable[[ListedFile], str]
 ) -> ListedFile | None:
     """Return the first file with content that follows a file of the same log, among files in rotation order."""
-    log = _log_of(file, name_of)
+    log = log_of(file, name_of)
     later = dropwhile(lambda other: other != file, files)
     return next(
-        (other for other in later if other != file and other.size and _log_of(other, name_of) == log), None
+        (other for other in later if other != file and other.size and log_of(other, name_of) == log), None
     )
 
 
-def _log_of(file: ListedFile, name_of: Callable[[ListedFile], str]) -> tuple[str, str]:
+def log_of(file: ListedFile, name_of: Callable[[ListedFile], str]) -> tuple[str, str]:
     """Return the directory and the name that a file had before rotation."""
     return os.path.dirname(name_of(file)), rotation_rank(os.path.basename(file.path))[0]
 

@@ -38,6 +38,7 @@ from streamlog.connectors.files.file_listing import (
     Listing,
     in_date_order,
     in_rotation_order,
+    log_of,
     next_in_rotation,
     reading_order,
     reason_of,
@@ -392,10 +393,12 @@ class FileSource(Source):
     def _batches(self, listing: Listing) -> Iterator[Batch]:
         """Yield the new records of the scanned files, or one empty batch if another scan would find none."""
         is_idle = True
-        is_stable = True
+        rotating: set[tuple[str, str]] = set()
         size = 0
         for file in self._files.values():
             if self._done.get(file.path) == file:
+                continue
+            if rotating and log_of(file, self._logs.name_of) in rotating:
                 continue
             try:
                 for segment in self._read(file):
@@ -406,7 +409,8 @@ class FileSource(Source):
                         yield from self._flush()
                         size = 0
             except FileNotFoundError:
-                is_stable = False  # it was rotated during the read
+                # It was rotated after the scan. The log's later files wait for the next one, to keep their order.
+                rotating.add(log_of(file, self._logs.name_of))
             except (OSError, StreamlogError, ValueError, RecursionError) as error:
                 self._skip(file, error)
             else:
@@ -415,9 +419,9 @@ class FileSource(Source):
         yield from self._flush()
         for path in () if is_idle else self._undated:
             self._done.pop(path, None)
-        if is_stable:
+        if not rotating:
             self._report_missing(listing)
-        if is_idle and is_stable and not self._missing:
+        if is_idle and not rotating and not self._missing:
             self._logs.evict(unreadable=self._unreadable)
             yield [], self._position()
 

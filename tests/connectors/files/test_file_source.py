@@ -448,6 +448,44 @@ def test_unseen_short_file_is_a_copy_or_a_later_log(logs: Path, copy, caplog, mo
     assert ["missing" in message for message in caplog.messages] == [True] * bool(expected)
 
 
+def rotate_after_scan(monkeypatch, rotation) -> None:
+    """Call `rotation` once, between the next scan and the reading of its files."""
+    scan = file_source.FileSource._scan
+
+    def scan_and_rotate(source):
+        monkeypatch.setattr(file_source.FileSource, "_scan", scan)
+        listing = scan(source)
+        rotation()
+        return listing
+
+    monkeypatch.setattr(file_source.FileSource, "_scan", scan_and_rotate)
+
+
+@pytest.mark.parametrize("first_modified", [1, 5], ids=["listed before the truncation", "read once"])
+def test_earlier_log_is_not_taken_for_the_short_copy_of_a_later_one(logs: Path, copy, first_modified) -> None:
+    start_log(logs / "app.log", 10, 30, first_modified)
+    copy()
+    if first_modified != 5:
+        start_log(logs / "app.log", 10, 31, 5)
+        copy()
+    start_log(logs / "app.log.2", 0, 5, 2)
+    start_log(logs / "app.log.1", 10, 25, 4)
+    os.truncate(logs / "app.log", 0)
+    assert copy() == [*BANNER, *lines(0, 5)]
+
+
+def test_files_that_rotate_after_the_scan_are_read_oldest_first(logs: Path, copy, monkeypatch) -> None:
+    def rotate():
+        (logs / "app.log.1").rename(logs / "app.log.2")
+        start_log(logs / "app.log.1", 1, 2, 2)
+        start_log(logs / "app.log", 2, 3, 3)
+
+    start_log(logs / "app.log.1", 0, 1, 1)
+    start_log(logs / "app.log", 1, 2, 2)
+    rotate_after_scan(monkeypatch, rotate)
+    assert [line for line in copy() if line not in BANNER] == lines(0, 3)
+
+
 def test_log_of_only_a_banner_is_not_continued_by_later_logs(logs: Path, copy) -> None:
     log = logs / "app.log"
     start_log(log, 0, 0, 1)
