@@ -23,14 +23,15 @@ def test_result_follows_from_the_writes(pipeline, history, backend, warned, requ
     has_versions = history.keeps_versions and pipeline is not PIPELINES["sql_view_lookup"]
     may_lack_versions = pipeline.expected is revenue_then and history.reads_the_past and not has_versions
     with history.shop(pipeline, backend, seed) as shop:
-        try:
-            for step in steps:
+        for index, step in enumerate(steps):
+            try:
                 getattr(shop, step)()
-        except StreamlogError as error:
-            if may_lack_versions and step in ("rebuild", "narrow") and "compact" in str(error):
-                warned.take()
-                return
-            raise
+            except StreamlogError as error:
+                reads_from_start = step in ("rebuild", "narrow") or index == steps.index("run")
+                if may_lack_versions and reads_from_start and "compact" in str(error):
+                    warned.take()
+                    return
+                raise
     messages = warned.take()
     if may_lack_versions and any("compact" in message for message in messages):
         return
